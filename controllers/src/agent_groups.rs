@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent_group::HOST_FINALIZER;
 use serde_json::json;
@@ -47,16 +48,17 @@ use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Minimum interval between passes.
-const PASS_INTERVAL_MS: u64 = 200;
+const PASS_INTERVAL: Span = Span::from_ms(200);
 
 /// The interval grows by a millisecond for this many checks of a task against an agent.
 const CHECKS_PER_MS: u64 = 200;
 
 /// Delay before the next pass after a write was rejected.
-const RETRY_MS: u64 = 1_000;
+const RETRY_DELAY: Span = Span::from_secs(1);
 
 /// Scales all AgentGroups.
 #[derive(Debug, Default)]
@@ -64,7 +66,7 @@ pub(crate) struct AgentGroupController {
     /// By name. An entry lasts while the group or one of its agents exists.
     groups: BTreeMap<ObjectName, GroupState>,
     /// Since when each agent has had no work, and no waiting work has needed it.
-    pub(crate) idle_since_ms: BTreeMap<ObjectName, u64>,
+    pub(crate) idle_since: BTreeMap<ObjectName, UnixMillis>,
     /// The objects with a write in flight.
     writing: BTreeSet<ObjectRef>,
     pub(crate) reservation_writes: ReservationWrites,
@@ -73,10 +75,10 @@ pub(crate) struct AgentGroupController {
     notes: ScalingNotes,
     /// What the names of new agents are derived from: the epoch, the run and a counter.
     name_seed: (u64, u64, u64),
-    agent_timeout_ms: u64,
+    agent_timeout: Span,
     is_stale: bool,
-    next_pass_ms: u64,
-    timer_ms: Option<u64>,
+    next_pass: UnixMillis,
+    timer_at: Option<UnixMillis>,
 }
 
 /// The result of a pass.
@@ -86,20 +88,20 @@ pub(crate) struct ScalingPass {
     pub records: Vec<EventRecord>,
     /// Whether the explanations of waiting work are outdated.
     pub has_new_notes: bool,
-    timer_ms: Option<u64>,
+    timer_at: Option<UnixMillis>,
 }
 
 impl ScalingPass {
-    fn wake_at(&mut self, at_ms: u64) {
-        self.timer_ms = Some(self.timer_ms.map_or(at_ms, |known| known.min(at_ms)));
+    fn wake_at(&mut self, at: UnixMillis) {
+        self.timer_at = Some(self.timer_at.map_or(at, |known| known.min(at)));
     }
 
     /// Whether the time has come. If it is yet to come, a pass runs then.
-    fn is_due(&mut self, at_ms: Option<u64>, now_ms: u64) -> bool {
-        if let Some(at_ms) = at_ms.filter(|at_ms| now_ms < *at_ms) {
-            self.wake_at(at_ms);
+    fn is_due(&mut self, at: Option<UnixMillis>, now: UnixMillis) -> bool {
+        if let Some(at) = at.filter(|at| now < *at) {
+            self.wake_at(at);
         }
-        at_ms.is_some_and(|at_ms| at_ms <= now_ms)
+        at.is_some_and(|at| at <= now)
     }
 
     fn record(
@@ -137,10 +139,10 @@ impl ScalingPass {
 }
 
 impl AgentGroupController {
-    pub(crate) fn new(epoch: u64, run: u64, agent_timeout_ms: u64) -> Self {
+    pub(crate) fn new(epoch: u64, run: u64, agent_timeout: Span) -> Self {
         Self {
             name_seed: (epoch, run, 0),
-            agent_timeout_ms,
+            agent_timeout,
             ..Self::default()
         }
     }
@@ -156,23 +158,23 @@ impl AgentGroupController {
     }
 
     /// Handles a cache change.
-    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         if let CacheChange::AgentGroup(delta) = change {
             let state = self
                 .groups
                 .entry(delta.latest().key.name.clone())
                 .or_default();
-            state.observe_group(delta, now_ms);
+            state.observe_group(delta, now);
         } else if let CacheChange::Agent(delta) = change {
-            self.notices.observe(delta, now_ms);
-            self.observe_agent(delta, cache, now_ms);
+            self.notices.observe(delta, now);
+            self.observe_agent(delta, cache, now);
         } else if let CacheChange::Task(delta) = change {
             // A short task may start and end between two passes.
             let active = delta
                 .versions()
                 .filter(|task| task.is_active() && !task.is_daemon());
             for agent in active.filter_map(|task| task.agent.as_ref()) {
-                self.idle_since_ms.remove(agent);
+                self.idle_since.remove(agent);
             }
             self.is_stale |= delta.new.as_deref().is_some_and(may_be_split);
         } else if let CacheChange::Lease(_) | CacheChange::RecoveryState(_) | CacheChange::Job(_) =
@@ -187,7 +189,7 @@ impl AgentGroupController {
         &mut self,
         delta: &ObjectDelta<CachedAgent>,
         cache: &ObjectCache,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let agent = delta.latest();
         for version in delta.versions() {
@@ -208,11 +210,11 @@ impl AgentGroupController {
                 && failure::is_starting(cache, old, &group.object.spec)
                 && !failure::is_starting(cache, new, &group.object.spec)
             {
-                state.on_ready(now_ms);
+                state.on_ready(now);
             }
         }
         if delta.new.is_none() {
-            self.idle_since_ms.remove(&agent.name);
+            self.idle_since.remove(&agent.name);
         }
     }
 
@@ -221,15 +223,15 @@ impl AgentGroupController {
         &mut self,
         about: &ObjectRef,
         outcome: &WriteOutcome,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.writing.remove(about);
         if let Err(rejection) = outcome.as_ref() {
             let code = rejection.code;
             let message = &rejection.message;
             tracing::debug!(?about, code, message, "write rejected");
-            let delay_ms = if code == 409 { 0 } else { RETRY_MS };
-            self.next_pass_ms = self.next_pass_ms.max(now_ms + delay_ms);
+            let delay = if code == 409 { Span::ZERO } else { RETRY_DELAY };
+            self.next_pass = self.next_pass.max(now + delay);
         }
         if about.resource_type.kind == "Agent" {
             self.groups
@@ -247,13 +249,13 @@ impl AgentGroupController {
     }
 
     /// Returns the time of the next pass.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        let due_ms = if self.is_stale {
-            Some(0)
+    pub(crate) fn next_wake(&self) -> Option<UnixMillis> {
+        let due_at = if self.is_stale {
+            Some(UnixMillis::EPOCH)
         } else {
-            self.timer_ms
+            self.timer_at
         };
-        due_ms.map(|at_ms| at_ms.max(self.next_pass_ms))
+        due_at.map(|at| at.max(self.next_pass))
     }
 
     /// Runs a pass if one is due.
@@ -262,33 +264,29 @@ impl AgentGroupController {
         cache: &ObjectCache,
         allocator: &mut Allocator,
         waiting: (&SchedulingQueue, &Preemptor),
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ScalingPass> {
-        self.next_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        self.next_wake().filter(|at| *at <= now)?;
         let mut pass = ScalingPass::default();
-        self.refresh_groups(cache, &mut pass, now_ms);
-        let split = self.split_gangs.due(cache, waiting, &mut pass, now_ms);
+        self.refresh_groups(cache, &mut pass, now);
+        let split = self.split_gangs.due(cache, waiting, &mut pass, now);
         let views: Vec<GroupView<'_>> = self
             .groups
             .iter()
-            .map(|(name, state)| GroupView::new(cache, allocator, (name, state), now_ms))
+            .map(|(name, state)| GroupView::new(cache, allocator, (name, state), now))
             .collect();
-        let planner = CapacityPlanner::new(cache, allocator, &views, now_ms);
+        let planner = CapacityPlanner::new(cache, allocator, &views, now);
         let plan = planner.run(waiting, &self.notices.replicas(cache), split);
         for gang in &plan.ready_to_move {
-            self.split_gangs.evict(cache, gang, &mut pass, now_ms);
+            self.split_gangs.evict(cache, gang, &mut pass, now);
         }
-        let mut removal = RemovalPass::new(
-            cache,
-            allocator,
-            (&plan.needed, &mut self.idle_since_ms),
-            now_ms,
-        );
+        let mut removal =
+            RemovalPass::new(cache, allocator, (&plan.needed, &mut self.idle_since), now);
         let lost = LostHosts {
             cache,
             views: &views,
-            agent_timeout_ms: self.agent_timeout_ms,
-            now_ms,
+            agent_timeout: self.agent_timeout,
+            now,
         };
         let lost = lost.plan(|agent| removal.has_data(agent), &mut pass);
         let removable = views
@@ -310,7 +308,7 @@ impl AgentGroupController {
             request_agents(group, &names, &mut self.writing, &mut pass);
             requested.push((view.name.clone(), names));
             if let Some(operation) =
-                status::group_write(view, (outcome, plan.mismatched.get(&at)), count, now_ms)
+                status::group_write(view, (outcome, plan.mismatched.get(&at)), count, now)
             {
                 pass.write(&mut self.writing, object_ref(group), vec![operation]);
             }
@@ -321,16 +319,16 @@ impl AgentGroupController {
         allocator.parts().ledger.set_removable(removable);
         self.remove(cache, allocator, &leaving, &mut pass);
         self.remember(requested);
-        (self.is_stale, self.timer_ms) = (false, pass.timer_ms);
-        self.next_pass_ms = now_ms + PASS_INTERVAL_MS + plan.checks / CHECKS_PER_MS;
+        (self.is_stale, self.timer_at) = (false, pass.timer_at);
+        self.next_pass = now + PASS_INTERVAL + Span::from_ms(plan.checks / CHECKS_PER_MS);
         Some(pass)
     }
 
     /// Brings each group's state up to date, and forgets the groups of which nothing is left.
-    fn refresh_groups(&mut self, cache: &ObjectCache, pass: &mut ScalingPass, now_ms: u64) {
+    fn refresh_groups(&mut self, cache: &ObjectCache, pass: &mut ScalingPass, now: UnixMillis) {
         self.groups.retain(|name, state| {
             let group = cache.agent_groups.get(&ObjectKey::new("", name));
-            state.refresh(cache, group.map(|group| &**group), pass, now_ms);
+            state.refresh(cache, group.map(|group| &**group), pass, now);
             group.is_some() || state.size() > 0
         });
     }
@@ -393,7 +391,10 @@ fn request_agents(
     for name in names {
         let agent = group.object.new_agent(name);
         let body = json!(agent);
-        let about = object_ref(&<CachedAgent as crate::model::Cacheable>::parse(agent, 0));
+        let about = object_ref(&<CachedAgent as crate::model::Cacheable>::parse(
+            agent,
+            UnixMillis::EPOCH,
+        ));
         let create = TransactionOperation {
             target: txn::object_target(&about),
             subresource: None,

@@ -53,6 +53,8 @@ mod volumes;
 
 use std::collections::BTreeSet;
 
+use manifests::duration::Span;
+
 use self::accounts::Accounts;
 use self::agents::AgentAvailability;
 use self::contention::AgentContention;
@@ -70,6 +72,7 @@ use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
 use crate::queue::SchedulingQueue;
 use crate::soft_holds::StarvationHolds;
+use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 
 pub(crate) use forecast::{PlannedStart, StartForecast};
@@ -93,7 +96,7 @@ pub struct Allocator {
     /// Set in the copy that a forecast runs. It makes no writes and no offers.
     forecast: Option<ForecastRecord>,
     /// The time of the current event or step.
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 /// The state that the preemptor, the demands and the reconcilers borrow between rounds.
@@ -111,18 +114,18 @@ impl Allocator {
     /// Creates the allocator for one controller run in one epoch. Offer names include both `epoch`
     /// and `run`, so they are unique across runs.
     #[must_use]
-    pub fn new(epoch: u64, run: u64, offer_timeout_ms: u64) -> Self {
+    pub fn new(epoch: u64, run: u64, offer_timeout: Span) -> Self {
         let offer_name_prefix = format!("offer-{epoch}-{:x}-", run & 0xffff_ffff);
         Self {
-            offers: OfferTracker::new(offer_name_prefix, offer_timeout_ms),
+            offers: OfferTracker::new(offer_name_prefix, offer_timeout),
             ..Self::default()
         }
     }
 
     /// Sets the time of the changes that follow.
-    pub(crate) fn set_time(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
-        self.accounts.shares.set_time(now_ms);
+    pub(crate) fn set_time(&mut self, now: UnixMillis) {
+        self.now = now;
+        self.accounts.shares.set_time(now);
     }
 
     /// Runs one round. Returns the writes that bind tasks and create offers, and the indexes of the
@@ -132,10 +135,10 @@ impl Allocator {
         cache: &ObjectCache,
         queue: &mut SchedulingQueue,
         ready: &[ReadyNomination],
-        now_ms: u64,
+        now: UnixMillis,
     ) -> (Vec<QueuedWrite>, Vec<usize>) {
         self.dirty = false;
-        AllocationRound::start(self, cache, queue, now_ms).run(ready)
+        AllocationRound::start(self, cache, queue, now).run(ready)
     }
 
     /// Makes a round due.
@@ -150,40 +153,38 @@ impl Allocator {
 
     /// Checks the timer of the starved units, and returns whether a round is due.
     pub(crate) fn poll_round_due(&mut self) -> bool {
-        self.dirty |= self.holds.starvation_mut().take_due(self.now_ms);
+        self.dirty |= self.holds.starvation_mut().take_due(self.now);
         self.dirty || self.accounts.has_freed_capacity()
     }
 
     /// Returns the earliest time at which an offer, a filter, a hold or a backoff expires.
-    pub fn next_ms(&self) -> Option<u64> {
+    pub fn next_wake(&self) -> Option<UnixMillis> {
         let times = [
-            self.offers.next_ms(),
-            self.holds.next_ms(),
-            self.pending_bindings.next_ms(),
-            self.externals.next_ms(),
-            self.contention.next_ms(),
+            self.offers.next_wake(),
+            self.holds.next_wake(),
+            self.pending_bindings.next_wake(),
+            self.externals.next_wake(),
+            self.contention.next_wake(),
         ];
         times.into_iter().flatten().min()
     }
 
     /// Ends the offers, filters and backoffs that have expired.
-    pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
-        let writes = self.offers.expire(&mut self.demands, now_ms);
-        self.dirty |= self
-            .offers
-            .expire_filters(&mut self.accounts.ledger, now_ms);
+    pub(crate) fn expire(&mut self, now: UnixMillis) -> Vec<QueuedWrite> {
+        let writes = self.offers.expire(&mut self.demands, now);
+        self.dirty |= self.offers.expire_filters(&mut self.accounts.ledger, now);
         // An agent that is no longer contended can be offered whole again.
-        for agent in self.contention.expire(now_ms) {
+        for agent in self.contention.expire(now) {
             self.accounts.ledger.mark_changed(&agent);
         }
-        self.dirty |= self.externals.expire(&mut self.accounts, now_ms);
+        self.dirty |= self.externals.expire(&mut self.accounts, now);
         writes
     }
 
     /// Rescinds these offers.
     pub(crate) fn rescind_all(&mut self, unwanted: Vec<ObjectKey>) -> Vec<QueuedWrite> {
         self.offers
-            .rescind_all(&mut self.demands, unwanted, self.now_ms)
+            .rescind_all(&mut self.demands, unwanted, self.now)
     }
 
     /// Rescinds the offers that are for more tasks than the `maxRunning` of the pool now allows.
@@ -199,12 +200,8 @@ impl Allocator {
 
     /// Returns the writes of the conflicted and deferred bindings that are due.
     pub(crate) fn resend_bindings(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
-        self.pending_bindings.resend_due(
-            &mut self.accounts,
-            cache,
-            self.offers.index(),
-            self.now_ms,
-        )
+        self.pending_bindings
+            .resend_due(&mut self.accounts, cache, self.offers.index(), self.now)
     }
 
     /// Returns the tasks whose binding or launch has failed.
@@ -218,7 +215,7 @@ impl Allocator {
             cache,
             &mut self.accounts.ledger,
             &self.pending_bindings,
-            self.now_ms,
+            self.now,
         );
     }
 
@@ -246,8 +243,8 @@ impl Allocator {
     }
 
     /// Delays a new leader's first round until the offers of the previous one are rescinded.
-    pub(crate) const fn await_inherited_offers(&mut self) {
-        self.offers.await_inherited_offers(self.now_ms);
+    pub(crate) fn await_inherited_offers(&mut self) {
+        self.offers.await_inherited_offers(self.now);
     }
 
     const fn offers_with_context<'a>(
@@ -259,7 +256,7 @@ impl Allocator {
             accounts: &mut self.accounts,
             demands: &mut self.demands,
             bindings: &mut self.pending_bindings,
-            now_ms: self.now_ms,
+            now: self.now,
         };
         (&mut self.offers, context)
     }

@@ -176,7 +176,7 @@ fn candidates<'a>(
 /// Whether the task should be running: it has not terminated permanently and is not being killed or
 /// deleted.
 fn is_expected(task: &CachedTask) -> bool {
-    let over = task.state.is_terminal() && task.retry_at_ms.is_none();
+    let over = task.state.is_terminal() && task.retry_at.is_none();
     !over && !task.killed && !task.meta.deleting
 }
 

@@ -13,6 +13,8 @@ mod review;
 mod scores;
 mod write_results;
 
+use manifests::duration::Span;
+
 use self::heartbeats::HeartbeatInbox;
 use crate::agent_groups::AgentGroupController;
 use crate::allocator::Allocator;
@@ -28,14 +30,15 @@ use crate::reconcile::{self, ReconcileContext, Reconciler};
 use crate::recorder::EventBatcher;
 use crate::recovery::RecoveryTracker;
 use crate::spending::BidSpending;
+use crate::time::UnixMillis;
 
 /// Delay before retrying a task whose binding was rejected. By then the cache should have the
 /// task's current version.
-const BIND_RETRY_MS: u64 = 50;
+const BIND_RETRY_DELAY: Span = Span::from_ms(50);
 
 /// Delay before another allocation round, if capacity was released after the last round (for
 /// example, by an abandoned nomination).
-const FREED_CAPACITY_DELAY_MS: u64 = 250;
+const FREED_CAPACITY_DELAY: Span = Span::from_ms(250);
 
 /// Settings of the controller core.
 #[derive(Clone, Copy, Debug)]
@@ -90,25 +93,24 @@ impl ControllerCore {
     /// Creates a core with an empty cache.
     #[must_use]
     pub fn new(settings: CoreSettings) -> Self {
+        let agent_timeout = Span::from_ms(settings.agent_timeout_ms);
+        let offer_timeout = Span::from_ms(settings.offer_timeout_ms);
+
         Self {
             cache: ObjectCache::default(),
-            allocator: Allocator::new(settings.epoch, settings.run, settings.offer_timeout_ms),
+            allocator: Allocator::new(settings.epoch, settings.run, offer_timeout),
             queue: SchedulingQueue::default(),
             epoch: settings.epoch,
             preemptor: Preemptor::default(),
             spending: BidSpending::default(),
-            agent_groups: AgentGroupController::new(
-                settings.epoch,
-                settings.run,
-                settings.agent_timeout_ms,
-            ),
+            agent_groups: AgentGroupController::new(settings.epoch, settings.run, agent_timeout),
             explainer: Explainer::default(),
             placeholder_explainer: Explainer::for_placeholders(),
             starts: ExpectedStarts::default(),
             heartbeats: HeartbeatInbox::default(),
-            recovery: RecoveryTracker::new(settings.epoch, settings.agent_timeout_ms),
-            restore_gate: RestoreGate::new(settings.agent_timeout_ms),
-            reconcilers: reconcile::all(settings.agent_timeout_ms),
+            recovery: RecoveryTracker::new(settings.epoch, agent_timeout),
+            restore_gate: RestoreGate::new(agent_timeout),
+            reconcilers: reconcile::all(agent_timeout),
             outbox: WriteOutbox::default(),
             recorder: EventBatcher::new(settings.run),
             synced: false,
@@ -122,22 +124,23 @@ impl ControllerCore {
 
     /// Applies an event. [`ControllerCore::step`] then decides what to do about it.
     pub fn handle(&mut self, event: Event, now_ms: u64) {
-        self.allocator.set_time(now_ms);
+        let now = UnixMillis::from_ms(now_ms);
+        self.allocator.set_time(now);
         match event {
-            Event::Watched(watched) => self.apply_watched(watched, now_ms),
-            Event::ListedTask(task) => self.apply_listed_task(*task, now_ms),
+            Event::Watched(watched) => self.apply_watched(watched, now),
+            Event::ListedTask(task) => self.apply_listed_task(*task, now),
             Event::BatchCompleted(batch, response) => {
                 for completed in self.outbox.complete(batch, response) {
-                    self.on_write_result(completed, now_ms);
+                    self.on_write_result(completed, now);
                 }
             }
-            Event::Heartbeats(report) => self.heartbeats.put(report, now_ms),
+            Event::Heartbeats(report) => self.heartbeats.put(report, now),
             event @ (Event::NamespacePurged(..)
             | Event::ResourceTypes(_)
             | Event::Metadata(..)
             | Event::OwnersVerified(_)) => {
                 for reconciler in &mut self.reconcilers {
-                    reconciler.handle_event(&event, &self.cache, now_ms);
+                    reconciler.handle_event(&event, &self.cache, now);
                 }
             }
             Event::Tick => {}
@@ -150,33 +153,34 @@ impl ControllerCore {
         }
     }
 
-    fn record_events(&mut self, records: impl IntoIterator<Item = EventRecord>, now_ms: u64) {
+    fn record_events(&mut self, records: impl IntoIterator<Item = EventRecord>, now: UnixMillis) {
         for record in records {
-            self.recorder.record(record, now_ms);
+            self.recorder.record(record, now);
         }
     }
 
     /// Requeues tasks whose binding failed.
-    fn requeue_unbound(&mut self, now_ms: u64) {
+    fn requeue_unbound(&mut self, now: UnixMillis) {
         for task in self.allocator.take_requeued() {
             self.queue
-                .requeue(&self.cache, &task, now_ms, now_ms + BIND_RETRY_MS);
+                .requeue(&self.cache, &task, now, now + BIND_RETRY_DELAY);
             self.allocator.request_round();
         }
     }
 
     /// Whether the cache is complete and the heartbeats are known. Nothing is decided otherwise.
     #[must_use]
-    pub fn is_synced(&self, now_ms: u64) -> bool {
-        self.cache.is_complete() && !self.heartbeats.is_overdue(now_ms)
+    pub fn is_synced(&self, now: UnixMillis) -> bool {
+        self.cache.is_complete() && !self.heartbeats.is_overdue(now)
     }
 
     /// Plans from the current state. Cheap if nothing has changed.
     pub fn step(&mut self, now_ms: u64) -> StepOutput {
-        self.allocator.set_time(now_ms);
+        let now = UnixMillis::from_ms(now_ms);
+        self.allocator.set_time(now);
         let writes = self.allocator.recharge_changed(&self.cache);
         self.push(writes);
-        if !self.is_synced(now_ms) {
+        if !self.is_synced(now) {
             return StepOutput::default();
         }
         let writes = self.allocator.sync_node_ports(&self.cache);
@@ -187,67 +191,69 @@ impl ControllerCore {
             self.synced = true;
             self.allocator.mark_freed();
             self.allocator.await_inherited_offers();
-            self.spending.load(&self.cache, now_ms);
-            self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache, now_ms);
+            self.spending.load(&self.cache, now);
+            self.agent_groups.idle_since = self.recovery.load(&mut self.cache, now);
         }
-        self.apply_heartbeats(now_ms);
-        self.restore_gate.update(&mut self.cache, now_ms);
+        self.apply_heartbeats(now);
+        self.restore_gate.update(&mut self.cache, now);
 
-        self.allocate(now_ms);
-        let mut step = self.run_reconcilers(now_ms);
-        self.scale_groups(now_ms);
-        self.explain(now_ms);
-        let writes = self.recorder.flush(&self.cache, now_ms);
+        self.allocate(now);
+        let (mut effects, reconcile_at) = self.run_reconcilers(now);
+        self.scale_groups(now);
+        self.explain(now);
+        let writes = self.recorder.flush(&self.cache, now);
         self.push(writes);
-        step.effects.extend(self.outbox.flush());
-        let wake_ms = [
-            step.wake_ms,
-            self.wake_ms(),
-            self.allocator.demands().next_ms(now_ms),
-            self.next_round_ms(now_ms),
+        effects.extend(self.outbox.flush());
+        let wake_times = [
+            reconcile_at,
+            self.wake_at(),
+            self.allocator.demands().next_wake(now),
+            self.next_round(now),
         ];
-        step.wake_ms = wake_ms.into_iter().flatten().min();
-        step
+        StepOutput {
+            effects,
+            wake_ms: wake_times.into_iter().flatten().min().map(UnixMillis::ms),
+        }
     }
 
     /// Adds and removes the agents of groups. After a restore, it is not known yet what runs on them.
-    fn scale_groups(&mut self, now_ms: u64) {
+    fn scale_groups(&mut self, now: UnixMillis) {
         if self.restore_gate.is_closed() {
             return;
         }
         let waiting = (&self.queue, &self.preemptor);
-        let Some(pass) =
-            self.agent_groups
-                .run_pass(&self.cache, &mut self.allocator, waiting, now_ms)
+        let Some(pass) = self
+            .agent_groups
+            .run_pass(&self.cache, &mut self.allocator, waiting, now)
         else {
             return;
         };
         self.push(pass.writes);
-        self.record_events(pass.records, now_ms);
+        self.record_events(pass.records, now);
         if pass.has_new_notes {
             self.explainer.invalidate();
             self.placeholder_explainer.invalidate();
         }
     }
 
-    fn explain(&mut self, now_ms: u64) {
+    fn explain(&mut self, now: UnixMillis) {
         let moved = self
             .starts
-            .update(&self.cache, &self.allocator, &self.queue, now_ms);
+            .update(&self.cache, &self.allocator, &self.queue, now);
         let [(writes, records), _] =
             [&mut self.explainer, &mut self.placeholder_explainer].map(|explainer| {
                 explainer.set_suspended(self.restore_gate.obstacle());
-                explainer.on_new_starts(&moved, now_ms);
+                explainer.on_new_starts(&moved, now);
                 explainer.run_pass(
                     &self.cache,
                     &self.allocator,
                     (&self.preemptor, self.agent_groups.notes(), &self.starts),
                     &self.queue,
-                    now_ms,
+                    now,
                 )
             });
         self.push(writes);
-        self.record_events(records, now_ms);
+        self.record_events(records, now);
         let explainers = [&mut self.explainer, &mut self.placeholder_explainer];
         for (owner, explanation) in explainers
             .into_iter()
@@ -269,9 +275,11 @@ impl ControllerCore {
             && is_free(WriteLane::Bind)
     }
 
-    /// Runs every reconciler and queues its writes.
-    fn run_reconcilers(&mut self, now_ms: u64) -> StepOutput {
-        let mut step = StepOutput::default();
+    /// Runs every reconciler and queues its writes. Returns the other effects, and when a
+    /// reconciler next needs a step.
+    fn run_reconcilers(&mut self, now: UnixMillis) -> (Vec<Effect>, Option<UnixMillis>) {
+        let mut effects = Vec::new();
+        let mut wake_at = None;
         let changed = self.allocator.demands_mut().take_changed();
         for (index, reconciler) in self.reconcilers.iter_mut().enumerate() {
             for owner in &changed {
@@ -289,7 +297,7 @@ impl ControllerCore {
                 queue: &self.queue,
                 spending: &self.spending,
             };
-            let result = reconciler.reconcile(cluster, now_ms);
+            let result = reconciler.reconcile(cluster, now);
             for write in result.writes {
                 self.agent_groups
                     .reservation_writes
@@ -302,34 +310,34 @@ impl ControllerCore {
                 self.outbox.push(write);
             }
             for record in result.records {
-                self.recorder.record(record, now_ms);
+                self.recorder.record(record, now);
             }
-            step.effects.extend(result.effects);
-            step.wake_ms = [step.wake_ms, result.wake_ms].into_iter().flatten().min();
+            effects.extend(result.effects);
+            wake_at = [wake_at, result.wake_at].into_iter().flatten().min();
         }
-        step
+        (effects, wake_at)
     }
 
     /// Returns the earliest time at which the hot path, the explainer or the event recorder needs a
     /// step.
-    fn wake_ms(&self) -> Option<u64> {
+    fn wake_at(&self) -> Option<UnixMillis> {
         // Groups are not scaled while the gate is closed, so their expired timer would make the core spin.
-        let groups_ms = if self.restore_gate.is_closed() {
+        let groups_at = if self.restore_gate.is_closed() {
             None
         } else {
-            self.agent_groups.next_ms()
+            self.agent_groups.next_wake()
         };
         let times = [
-            self.queue.next_ms(),
-            self.spending.next_ms(),
-            self.allocator.next_ms(),
-            self.explainer.next_ms(&self.queue),
-            self.placeholder_explainer.next_ms(&self.queue),
-            self.starts.next_ms(&self.queue),
-            self.recorder.next_ms(),
-            RecoveryTracker::next_ms(&self.cache),
-            self.restore_gate.until_ms(),
-            groups_ms,
+            self.queue.next_wake(),
+            self.spending.next_wake(),
+            self.allocator.next_wake(),
+            self.explainer.next_wake(&self.queue),
+            self.placeholder_explainer.next_wake(&self.queue),
+            self.starts.next_wake(&self.queue),
+            self.recorder.next_wake(),
+            RecoveryTracker::next_wake(&self.cache),
+            self.restore_gate.until(),
+            groups_at,
         ];
         times.into_iter().flatten().min()
     }
@@ -337,15 +345,15 @@ impl ControllerCore {
     /// Returns the time of the next timer-driven allocation round. Returns `None` while rounds are
     /// blocked, because an expired timer would make the core spin. The pending write's response
     /// wakes the core instead.
-    fn next_round_ms(&self, now_ms: u64) -> Option<u64> {
+    fn next_round(&self, now: UnixMillis) -> Option<UnixMillis> {
         if !self.may_place() {
             return None;
         }
         let leftover = self
             .allocator
             .has_freed_capacity()
-            .then_some(now_ms + FREED_CAPACITY_DELAY_MS);
-        [leftover, self.preemptor.next_ms()]
+            .then_some(now + FREED_CAPACITY_DELAY);
+        [leftover, self.preemptor.next_wake()]
             .into_iter()
             .flatten()
             .min()

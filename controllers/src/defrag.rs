@@ -21,6 +21,7 @@ use crate::ledger::{AgentAccount, Ledger, PlannedCounts, self_and_ancestors};
 use crate::model::{CachedTask, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::{HoldBypass, PlacementRequest, check_fit, choose};
+use crate::time::UnixMillis;
 
 /// Maximum number of pending tasks to plan for. Only the oldest task of each (framework, shape)
 /// pair is considered.
@@ -63,7 +64,7 @@ pub struct DefragSearch<'a> {
     budgets: DisruptionBudgets,
     /// Also consider tasks of pools that have not enabled `defragment`.
     ignore_opt_in: bool,
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 impl<'a> DefragSearch<'a> {
@@ -75,7 +76,7 @@ impl<'a> DefragSearch<'a> {
         ledger: &'a Ledger,
         shares: &'a Shares,
         ignore_opt_in: bool,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         Self {
             cache,
@@ -83,7 +84,7 @@ impl<'a> DefragSearch<'a> {
             shares,
             budgets: DisruptionBudgets::from_cache(cache),
             ignore_opt_in,
-            now_ms,
+            now,
         }
     }
 
@@ -96,19 +97,19 @@ impl<'a> DefragSearch<'a> {
 
     fn pending_tasks(&self) -> Vec<&'a Arc<CachedTask>> {
         let alone = |task: &&Arc<CachedTask>| {
-            task.is_pending() && task.group.is_none() && task.not_before_ms <= self.now_ms
+            task.is_pending() && task.group.is_none() && task.not_before <= self.now
         };
         let tasks = self.cache.tasks.iter().filter(alone);
         let mut first: BTreeMap<_, &'a Arc<CachedTask>> = BTreeMap::new();
         for task in tasks {
             let kind = (&task.framework, task.shape.id);
             let known = first.entry(kind).or_insert(task);
-            if task.meta.created_ms < known.meta.created_ms {
+            if task.meta.created_at < known.meta.created_at {
                 *known = task;
             }
         }
         let mut oldest: Vec<&'a Arc<CachedTask>> = first.into_values().collect();
-        oldest.sort_by_key(|task| task.meta.created_ms);
+        oldest.sort_by_key(|task| task.meta.created_at);
         oldest.truncate(PENDING_MAX);
         oldest
     }
@@ -125,7 +126,7 @@ impl<'a> DefragSearch<'a> {
         if !is_ours || !is_within {
             return None;
         }
-        if choose(self.cache, self.ledger, &request, None, self.now_ms).is_some() {
+        if choose(self.cache, self.ledger, &request, None, self.now).is_some() {
             return None;
         }
         let plans = self.least_loaded_agents().filter_map(|agent| {
@@ -162,14 +163,7 @@ impl<'a> DefragSearch<'a> {
         here.truncate(TASKS_MAX);
         let fits = |gone: &[&Arc<CachedTask>]| {
             let trial_account = account.without_tasks(gone.iter().map(|task| &***task));
-            check_fit(
-                self.cache,
-                agent_object,
-                &trial_account,
-                request,
-                self.now_ms,
-            )
-            .is_ok()
+            check_fit(self.cache, agent_object, &trial_account, request, self.now).is_ok()
         };
         if !fits(&here) {
             return None;
@@ -226,8 +220,7 @@ impl<'a> DefragSearch<'a> {
             let (at, account) = others.iter().enumerate().find_map(|(at, &agent)| {
                 let account = accounts.get(agent).or_else(|| self.ledger.get(agent))?;
                 counts.admits(&task.shape, agents[at]).ok()?;
-                let source =
-                    check_fit(self.cache, agents[at], account, &request, self.now_ms).ok()?;
+                let source = check_fit(self.cache, agents[at], account, &request, self.now).ok()?;
                 Some((at, account.with_task(task, &source)))
             })?;
             let to = others[at];
@@ -264,7 +257,7 @@ impl<'a> DefragSearch<'a> {
                 .get(&task.framework)
                 .map(|framework| &**framework),
             strategy: cached.map_or(Strategy::Spread, |pool| pool.placement),
-            expected_ms: task.expected_ms,
+            expected_duration: task.expected_duration,
             has_pool_time_limit: self.cache.run_time_of(pool).is_limited(),
             bypass: HoldBypass::NONE,
             is_placeholder: false,

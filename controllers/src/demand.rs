@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::explain::Explanation;
 use manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
 use manifests::resources::{Milli, Resources};
@@ -36,10 +37,11 @@ use crate::ledger::Ledger;
 use crate::model::{CachedFramework, CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::queue::SchedulingUnit;
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// Minimum interval between passes over all demands.
-const PASS_INTERVAL_MS: u64 = 250;
+const PASS_INTERVAL: Span = Span::from_ms(250);
 
 /// Maximum number of demands updated per pass. The rest are updated in later passes.
 const DEMANDS_MAX: usize = 32;
@@ -66,9 +68,9 @@ pub(crate) struct Demands {
     is_stale: bool,
     /// The owner after which the current sweep continues.
     cursor: Option<ObjectKey>,
-    next_pass_ms: u64,
+    next_pass: UnixMillis,
     /// When the next pause or backoff ends.
-    timer_ms: Option<u64>,
+    timer_at: Option<UnixMillis>,
 }
 
 /// The demand of one framework or reservation.
@@ -85,7 +87,7 @@ struct OwnerDemand {
     /// The index of the class of pending tasks with which the next update starts.
     next_class: usize,
     /// When the wait began, and the guess that it began with, if any.
-    since: Option<(u64, Option<DemandSource>)>,
+    since: Option<(UnixMillis, Option<DemandSource>)>,
     /// The number in the name of the last placeholder.
     sequence: u64,
     /// How the size of a framework's placeholders is known.
@@ -116,9 +118,9 @@ impl Demands {
         clippy::wildcard_enum_match_arm,
         reason = "no demand depends on the other kinds"
     )]
-    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         match change {
-            CacheChange::Framework(delta) => self.observe_framework(delta, now_ms),
+            CacheChange::Framework(delta) => self.observe_framework(delta, now),
             CacheChange::Task(delta) => self.observe_task(delta, cache),
             CacheChange::Reservation(delta) => {
                 let owner = reservation_owner(&delta.latest().key);
@@ -141,7 +143,7 @@ impl Demands {
         self.is_stale = !self.entries.is_empty();
     }
 
-    fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>, now_ms: u64) {
+    fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>, now: UnixMillis) {
         let key = &delta.latest().key;
         let [old, new] = [&delta.old, &delta.new].map(|version| {
             version
@@ -154,7 +156,7 @@ impl Demands {
             return;
         };
         let history = &mut self.entries.entry(key.clone()).or_default().history;
-        history.observe_framework(old, new, now_ms);
+        history.observe_framework(old, new, now);
         if old.is_none_or(|old| !new.is_served_like(old)) {
             self.invalidate(key);
         }
@@ -229,7 +231,7 @@ impl Demands {
         };
         let resources = offer.resources.without_ports();
         (next.is_guess || resources.contains(&next.shape.resources))
-            && !demand.history.has_seen(&resources, offer.created_ms)
+            && !demand.history.has_seen(&resources, offer.created_at)
     }
 
     /// Returns the external frameworks that wait, in order, each with the request of its first
@@ -309,7 +311,7 @@ impl Demands {
 
     /// Returns the `status.demand` of an external framework, without its last offers.
     #[must_use]
-    pub(crate) fn status(&self, framework: &ObjectKey, now_ms: u64) -> Option<DemandStatus> {
+    pub(crate) fn status(&self, framework: &ObjectKey, now: UnixMillis) -> Option<DemandStatus> {
         let demand = self.entries.get(framework)?;
         let pending = demand.first_pending.as_ref().map_or(0, |(_, count)| *count);
         let size = demand.next().map(|task| task.shape.resources.to_list());
@@ -318,7 +320,7 @@ impl Demands {
             source: demand.source,
             count: u32::try_from(demand.placeholders.len() + pending).unwrap_or(u32::MAX),
             waiting: demand.explanation.clone(),
-            ..demand.history.status(now_ms)
+            ..demand.history.status(now)
         })
     }
 
@@ -329,25 +331,25 @@ impl Demands {
 
     /// Returns the time of the next step that the demands need.
     #[must_use]
-    pub(crate) fn next_ms(&self, now_ms: u64) -> Option<u64> {
-        let pass_ms = (self.is_stale || self.cursor.is_some()).then_some(self.next_pass_ms);
-        let status_ms = (!self.changed.is_empty()).then_some(now_ms + PASS_INTERVAL_MS);
-        [pass_ms, status_ms, self.timer_ms]
+    pub(crate) fn next_wake(&self, now: UnixMillis) -> Option<UnixMillis> {
+        let pass_at = (self.is_stale || self.cursor.is_some()).then_some(self.next_pass);
+        let status_at = (!self.changed.is_empty()).then_some(now + PASS_INTERVAL);
+        [pass_at, status_at, self.timer_at]
             .into_iter()
             .flatten()
             .min()
     }
 
     /// Returns the owners to update now: those that have changed, and the next part of the sweep.
-    fn take_due(&mut self, now_ms: u64) -> BTreeSet<ObjectKey> {
+    fn take_due(&mut self, now: UnixMillis) -> BTreeSet<ObjectKey> {
         let mut due = std::mem::take(&mut self.urgent);
         due.extend(std::iter::from_fn(|| self.outdated.pop_first()).take(OUTDATED_MAX));
         self.is_stale |= !self.outdated.is_empty();
-        self.is_stale |= self.timer_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
-        if now_ms < self.next_pass_ms || !self.is_stale && self.cursor.is_none() {
+        self.is_stale |= self.timer_at.take_if(|at| *at <= now).is_some();
+        if now < self.next_pass || !self.is_stale && self.cursor.is_none() {
             return due;
         }
-        self.next_pass_ms = now_ms + PASS_INTERVAL_MS;
+        self.next_pass = now + PASS_INTERVAL;
         if self.cursor.is_none() {
             (self.is_stale, self.fair_shares) = (false, FairShares::default());
         }

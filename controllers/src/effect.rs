@@ -6,6 +6,7 @@ use client::FailureStatus;
 use client::transaction::WrittenObject;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::codec;
+use manifests::duration::Span;
 use manifests::kinds::group::MEMBER_SUBRESOURCE;
 use serde_json::Value;
 
@@ -193,6 +194,6 @@ pub enum Effect {
     VerifyOwners(Vec<OwnerRef>),
     /// Delete everything in a namespace, and reply with `Event::NamespacePurged`.
     PurgeNamespace(String),
-    /// Set the heartbeat polling interval, in ms.
-    SetHeartbeatInterval(u64),
+    /// Set the heartbeat polling interval.
+    SetHeartbeatInterval(Span),
 }

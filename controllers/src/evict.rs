@@ -17,6 +17,7 @@ use serde_json::json;
 pub(crate) use self::booked::reservable_at_start;
 use crate::model::CachedTask;
 use crate::object_cache::{ObjectCache, sort_pod_group};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Why a task is evicted.
@@ -62,7 +63,7 @@ pub fn evict(
     task: &CachedTask,
     cause: EvictionCause,
     message: &str,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Vec<TransactionOperation> {
     // A preemption also shortens the grace period of a stop in progress.
     let is_needless = if matches!(cause, EvictionCause::Drained | EvictionCause::Moved) {
@@ -74,7 +75,7 @@ pub fn evict(
         return Vec::new();
     }
     let eviction = json!({
-        "reason": cause.as_str(), "message": message, "attempt": task.attempt, "at": txn::format_micro_time(now_ms),
+        "reason": cause.as_str(), "message": message, "attempt": task.attempt, "at": txn::format_micro_time(now),
     });
     if task.mesos.is_some() {
         let spec = json!({ "metadata": txn::task_preconditions(task), "spec": { "killed": true } });

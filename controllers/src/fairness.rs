@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use manifests::duration::Span;
 use manifests::resources::{Ratio, Resources};
 
 pub(crate) use claim::{NextRequest, Precedence};
@@ -45,6 +46,7 @@ pub(crate) use quota::LimitExceeded;
 use crate::ledger::{ChargeTarget, self_and_ancestors};
 use crate::model::InternedMap;
 use crate::model::{CachedPool, ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 use claim::DrfClaim;
 use node::PoolNode;
 use order::ShareBasis;
@@ -71,9 +73,9 @@ pub struct Shares {
     running: HashMap<ObjectName, usize>,
     /// The pools whose weights follow past usage.
     ranged: BTreeSet<ObjectName>,
-    next_weights_ms: u64,
+    next_weights: UnixMillis,
     /// The current time, up to which past usage is accrued.
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 /// The allocation and demand of one framework.
@@ -113,9 +115,9 @@ impl FrameworkShare {
     }
 
     /// Brings the past usage up to the present. Call it before the allocation changes.
-    fn accrue(&mut self, half_life_ms: Option<u64>, now_ms: u64) {
-        if self.usage.is_behind(now_ms) {
-            self.usage.accrue(&self.allocation(), half_life_ms, now_ms);
+    fn accrue(&mut self, half_life: Option<Span>, now: UnixMillis) {
+        if self.usage.is_behind(now) {
+            self.usage.accrue(&self.allocation(), half_life, now);
         }
     }
 
@@ -194,8 +196,8 @@ impl Shares {
     }
 
     /// Sets the time of the charges that follow.
-    pub fn set_time(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
+    pub fn set_time(&mut self, now: UnixMillis) {
+        self.now = now;
     }
 
     /// Charges `amount` to the target's framework and pool.
@@ -244,11 +246,11 @@ impl Shares {
         } else {
             self.ranged.remove(name);
         }
-        let now_ms = self.now_ms;
+        let now = self.now;
         let node = self.ensure_node(name);
         let existed = node.pool.is_some();
         let has = node.direct.clone();
-        node.set_pool(pool.cloned(), now_ms);
+        node.set_pool(pool.cloned(), now);
         if existed != pool.is_some() {
             self.charge_ancestors(name, &has, pool.is_some());
         }
@@ -278,11 +280,11 @@ impl Shares {
         let framework = &target.framework;
         let amount = ExactSum::from_resources(amount);
         let entry = self.frameworks.entry(framework.clone()).or_default();
-        if entry.usage.is_behind(self.now_ms) {
+        if entry.usage.is_behind(self.now) {
             let node = entry
                 .charged_pool(target.pool.as_ref())
                 .and_then(|pool| self.pools.get(pool));
-            entry.accrue(node.and_then(PoolNode::half_life_ms), self.now_ms);
+            entry.accrue(node.and_then(PoolNode::half_life), self.now);
         }
         let part = entry.by_pool.entry(target.pool.clone()).or_default();
         part.add_or_sub(&amount, is_add);
@@ -318,9 +320,9 @@ impl Shares {
     }
 
     fn charge(&mut self, pool: &ObjectName, amount: &ExactSum, is_add: bool) {
-        let now_ms = self.now_ms;
+        let now = self.now;
         let node = self.ensure_node(pool);
-        node.accrue(now_ms);
+        node.accrue(now);
         node.direct.add_or_sub(amount, is_add);
         if node.pool.is_some() {
             self.charge_ancestors(pool, amount, is_add);
@@ -331,7 +333,7 @@ impl Shares {
     fn charge_ancestors(&mut self, pool: &str, amount: &ExactSum, is_add: bool) {
         for name in self_and_ancestors(pool) {
             if let Some(node) = self.pools.get_mut(name) {
-                node.accrue(self.now_ms);
+                node.accrue(self.now);
                 node.subtree.add_or_sub(amount, is_add);
             }
         }

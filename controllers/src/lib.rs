@@ -31,6 +31,8 @@ pub mod object_cache;
 
 pub mod model;
 
+pub mod time;
+
 mod select;
 
 pub mod ledger;

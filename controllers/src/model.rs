@@ -25,6 +25,8 @@ use std::fmt::Debug;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
+use crate::time::UnixMillis;
+
 pub(crate) use amount::{sum_scalars, with_cpus};
 pub(crate) use dependant::{CachedJob, Dependant, NextRunCause};
 pub use framework::CachedFramework;
@@ -50,7 +52,7 @@ pub(crate) use shape::{
 };
 pub use task::{CachedPodSettings, CachedTask};
 pub(crate) use task::{CachedRunTerms, MesosAckState, RequeueCause};
-pub(crate) use task_times::{BOOKING_LEAD_MS, OFFER_LEAD_MS, offer_limit_ms, offer_stay_ms};
+pub(crate) use task_times::{BOOKING_LEAD, OFFER_LEAD, offer_limit, offer_stay};
 
 /// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has
 /// reported on it.
@@ -90,8 +92,8 @@ pub trait Cacheable: HasMeta + Sized {
         + Send
         + 'static;
 
-    /// Parses an API object. `now_ms` is the base for time-dependent fields, such as retry backoff.
-    fn parse(kind: Self::Kind, now_ms: u64) -> Self;
+    /// Parses an API object. `now` is the base for time-dependent fields, such as retry backoff.
+    fn parse(kind: Self::Kind, now: UnixMillis) -> Self;
 
     /// Interns data that many objects share, and fills in fields that depend on the previous
     /// version, `known`.

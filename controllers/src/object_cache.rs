@@ -51,22 +51,27 @@ pub use pool_terms::to_millionths;
 pub(crate) use victim_index::VictimRank;
 
 use crate::model::CachedTask;
+use crate::time::UnixMillis;
 
 impl ObjectCache {
     /// Applies a watch event and returns the resulting changes.
-    pub fn apply(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
-        let changes = self.stow(watched, now_ms);
-        self.complete_changes(changes, now_ms)
+    pub fn apply(&mut self, watched: WatchedEvent, now: UnixMillis) -> Vec<CacheChange> {
+        let changes = self.stow(watched, now);
+        self.complete_changes(changes, now)
     }
 
     /// Like [`Self::apply`], for a task that has been parsed.
-    pub(crate) fn apply_task(&mut self, task: CachedTask, now_ms: u64) -> Vec<CacheChange> {
+    pub(crate) fn apply_task(&mut self, task: CachedTask, now: UnixMillis) -> Vec<CacheChange> {
         let delta = self.tasks.upsert_parsed(task, &mut self.shapes);
-        self.complete_changes(Vec::from_iter(delta.map(CacheChange::Task)), now_ms)
+        self.complete_changes(Vec::from_iter(delta.map(CacheChange::Task)), now)
     }
 
     /// Adds the changes that follow from these, and updates the indexes.
-    fn complete_changes(&mut self, mut changes: Vec<CacheChange>, now_ms: u64) -> Vec<CacheChange> {
+    fn complete_changes(
+        &mut self,
+        mut changes: Vec<CacheChange>,
+        now: UnixMillis,
+    ) -> Vec<CacheChange> {
         self.resolve_claims(&mut changes);
         self.mark_service_backends(&mut changes);
         self.block_dependant_members(&mut changes);
@@ -75,7 +80,7 @@ impl ObjectCache {
             if let CacheChange::Task(delta) = change {
                 self.index.observe(delta);
                 self.ranks.observe(delta);
-                self.failures.observe(delta, now_ms);
+                self.failures.observe(delta, now);
             }
             self.index.observe_topology(change);
             if let CacheChange::Reservation(delta) = change {

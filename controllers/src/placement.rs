@@ -15,6 +15,7 @@ mod source;
 mod topology;
 
 use k8s_openapi::api::core::v1::Toleration;
+use manifests::duration::Span;
 use manifests::feasibility::{
     Infeasibility, TaskRequirements, maintenance_conflict, tolerates_cordon,
 };
@@ -37,6 +38,7 @@ use crate::model::{
 };
 use crate::object_cache::{AgentFailures, ObjectCache};
 use crate::select::{is_critical_daemon, stays_during_drain};
+use crate::time::UnixMillis;
 
 /// A request for resources on one agent.
 #[derive(Clone, Debug)]
@@ -65,7 +67,7 @@ pub(crate) struct PlacementRequest<'a> {
     /// How to choose among the agents that fit.
     pub strategy: Strategy,
     /// Expected run time, if known.
-    pub expected_ms: Option<u64>,
+    pub expected_duration: Option<Span>,
     /// Whether the pool limits the run time.
     pub has_pool_time_limit: bool,
     /// The soft holds whose capacity the request may take.
@@ -172,9 +174,9 @@ pub(crate) fn check_fit(
     agent: &CachedAgent,
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Result<ResourceSource, PlacementObstacle> {
-    let source = check_capacity(cache, agent, account, request, now_ms)?;
+    let source = check_capacity(cache, agent, account, request, now)?;
     // These checks go last because they are the most expensive.
     for shape in &request.shapes {
         let admitted = account.with_topology_counts(cache, shape, |counts| counts.admits(agent));
@@ -194,9 +196,9 @@ pub(crate) fn check_capacity(
     agent: &CachedAgent,
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Result<ResourceSource, PlacementObstacle> {
-    check_agent(agent, account, request, now_ms)?;
+    check_agent(agent, account, request, now)?;
     let taken = host_ports::taken(cache, agent, account, request);
     if !taken.is_empty() {
         return Err(PlacementObstacle::PortTaken(taken));
@@ -218,7 +220,7 @@ pub(crate) fn check_capacity(
         Some(offered) => offered.check(account, request).map(|()| None)?,
         None => source::find(account, request)?,
     };
-    source::check_next_booking(cache, (&agent.name, account), request, &source, now_ms)?;
+    source::check_next_booking(cache, (&agent.name, account), request, &source, now)?;
     let bridged = request
         .shapes
         .iter()
@@ -239,7 +241,7 @@ pub(crate) fn check_agent(
     agent: &CachedAgent,
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Result<(), PlacementObstacle> {
     if !agent.is_ready() {
         return Err(PlacementObstacle::NotReady);
@@ -254,7 +256,11 @@ pub(crate) fn check_agent(
         });
     }
     check_suitability(agent, account, request)?;
-    if let Some(when) = maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms) {
+    if let Some(when) = maintenance_conflict(
+        &agent.maintenance,
+        request.expected_duration.map(Span::ms),
+        now.ms(),
+    ) {
         return Err(PlacementObstacle::Maintenance(when));
     }
     Ok(())
@@ -343,12 +349,12 @@ pub(crate) fn may_offer(
     framework: &CachedFramework,
     pool: &CachedPool,
     agent: &CachedAgent,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> bool {
     let tolerations = [&framework.tolerations[..], &pool.tolerations];
     agent.properties().check_taints(&tolerations, true).is_ok()
         && framework.check_agent(agent, &pool.name).is_ok()
-        && maintenance_conflict(&agent.maintenance, None, now_ms).is_none()
+        && maintenance_conflict(&agent.maintenance, None, now.ms()).is_none()
         && (agent.abilities.contains(Ability::PoolRunTime)
             || !cache.run_time_of(&pool.name).is_limited())
 }

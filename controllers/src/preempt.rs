@@ -20,6 +20,7 @@ mod victim_search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
@@ -34,17 +35,18 @@ use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::queue::{ClassDemand, SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::soft_holds::StarvationHolds;
+use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
-use backoff::{BACKOFF_MS, FailedSearch};
+use backoff::{BACKOFF, FailedSearch};
 use nomination::Nomination;
-use offer_victims::{SearchResult, UnitSearch, next_unused_ms};
+use offer_victims::{SearchResult, UnitSearch, next_unused};
 use successors::SuccessorHold;
 use victim_policy::enables_preemption;
 use victim_search::{Leaving, PreemptionPlan};
 
 /// Minimum interval between passes, long enough for recent bindings and terminations to reach the
 /// cache.
-const PASS_INTERVAL_MS: u64 = 250;
+const PASS_INTERVAL: Span = Span::from_ms(250);
 
 /// Maximum victim searches per pass. Each compares a bounded number of agents, so a pass takes a
 /// few milliseconds.
@@ -91,9 +93,9 @@ pub(crate) struct Preemptor {
     failed: BTreeMap<(ObjectKey, TaskClass), FailedSearch>,
     /// The framework at which the next pass starts.
     resume_at: Option<ObjectKey>,
-    next_pass_ms: u64,
+    next_pass: UnixMillis,
     /// When a pass is due even if no event arrives.
-    due_ms: Option<u64>,
+    due_at: Option<UnixMillis>,
     /// Number of changes so far to pools and disruption budgets.
     policy_changes: u64,
     /// Whether the reason for which a search failed has changed.
@@ -111,13 +113,13 @@ pub(crate) struct PreemptionContext<'a> {
     pub queue: &'a SchedulingQueue,
     /// The frameworks whose placeholders may no longer be wanted.
     pub outdated: &'a BTreeSet<ObjectKey>,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 impl PreemptionContext<'_> {
     /// Whether capacity is held for some unit, and some task has overrun held capacity.
     fn has_overruns(&self) -> bool {
-        let mut overrun = self.cache.overrun_tasks(self.now_ms);
+        let mut overrun = self.cache.overrun_tasks(self.now);
         !self.starvation.units().is_empty() && overrun.next().is_some()
     }
 
@@ -158,7 +160,7 @@ impl Preemptor {
             && !self.failed.is_empty()
         {
             self.policy_changes += 1;
-            self.wake_at(self.next_pass_ms);
+            self.wake_at(self.next_pass);
         }
     }
 
@@ -167,12 +169,12 @@ impl Preemptor {
         let cache = context.cache;
         let queue = context.queue;
         let mut pass = PreemptionPass::default();
-        if context.now_ms < self.next_pass_ms {
-            self.due_ms = Some(self.next_pass_ms);
+        if context.now < self.next_pass {
+            self.due_at = Some(self.next_pass);
             return pass;
         }
-        self.next_pass_ms = context.now_ms + PASS_INTERVAL_MS;
-        self.due_ms = None;
+        self.next_pass = context.now + PASS_INTERVAL;
+        self.due_at = None;
         let withdrawn = self
             .nominations
             .extract_if(.., |_, nomination| !nomination.is_wanted(context));
@@ -186,10 +188,10 @@ impl Preemptor {
         if cache.recovery.held_by(HoldScope::Cluster).is_some() {
             return pass;
         }
-        self.due_ms = if context.starvation.units().is_empty() {
+        self.due_at = if context.starvation.units().is_empty() {
             None
         } else {
-            cache.next_overrun_ms(context.now_ms)
+            cache.next_overrun(context.now)
         };
         let is_open_to_all =
             cache.has_revocable() || !context.offers.is_empty() || context.has_overruns();
@@ -223,12 +225,12 @@ impl Preemptor {
             .filter_map(|key| cache.queued_framework(key))
         {
             if context.outdated.contains(&framework.key) {
-                self.wake_at(self.next_pass_ms);
+                self.wake_at(self.next_pass);
             } else if is_served(framework)
                 && !self.preempt_for_framework(context, &mut pass, framework)
             {
                 self.resume_at = Some(framework.key.clone());
-                self.wake_at(self.next_pass_ms);
+                self.wake_at(self.next_pass);
                 break;
             }
         }
@@ -245,14 +247,14 @@ impl Preemptor {
     ) -> bool {
         let cache = context.cache;
         let queue = context.queue;
-        let now_ms = context.now_ms;
+        let now = context.now;
         let has_overruns = context.has_overruns();
         for class in queue.blocked_classes(&framework.key) {
             let id = (framework.key.clone(), class.clone());
             let fingerprint = context.fingerprint(self.policy_changes);
             let is_urgent =
                 has_overruns && context.starvation.unit_in(&framework.key, class).is_some();
-            if !self.should_search(&id, fingerprint, is_urgent, now_ms) {
+            if !self.should_search(&id, fingerprint, is_urgent, now) {
                 continue;
             }
             // Of an external framework's class only some units wait, and the nominated ones need not be the first.
@@ -297,20 +299,20 @@ impl Preemptor {
                     // The unit will fit shortly without any eviction.
                     SearchResult::FitsSoon => {
                         self.failed.remove(&id);
-                        self.wake_at(now_ms + BACKOFF_MS);
+                        self.wake_at(now + BACKOFF);
                         break;
                     }
                     SearchResult::Failed(reason) => {
-                        self.back_off(id.clone(), fingerprint, reason, now_ms);
+                        self.back_off(id.clone(), fingerprint, reason, now);
                         if !context.offers.is_empty() {
                             let is_known =
                                 queue.demand(&framework.key, class) != ClassDemand::Placeholders;
-                            let unused_ms = if is_known {
-                                next_unused_ms(context.offers, now_ms)
+                            let unused_at = if is_known {
+                                next_unused(context.offers, now)
                             } else {
                                 None
                             };
-                            self.retry_by(&id, unused_ms);
+                            self.retry_by(&id, unused_at);
                         }
                         break;
                     }
@@ -380,7 +382,7 @@ impl Preemptor {
             let mut operations = Vec::new();
             for victim in tasks {
                 let message = messages::eviction_message(&unit, victim, *cause);
-                operations.extend(evict(victim, *cause, &message, context.now_ms));
+                operations.extend(evict(victim, *cause, &message, context.now));
                 pass.budgets
                     .iter_mut()
                     .for_each(|budgets| budgets.record_eviction(victim));
@@ -396,7 +398,7 @@ impl Preemptor {
         pass.offers.extend(plan.offers.iter().cloned());
         pass.records
             .extend(messages::preemptor_event(context.cache, &unit, &plan));
-        let nomination = Nomination::new(framework, unit, plan, context.now_ms);
+        let nomination = Nomination::new(framework, unit, plan, context.now);
         nomination.add_holds(&hold, context.ledger, context.shares);
         for earlier in self.nominations.values_mut() {
             earlier.record_later(&hold, &nomination);
@@ -413,16 +415,16 @@ impl Preemptor {
 
     /// Returns the earliest time at which a pass is due or a nomination expires.
     #[must_use]
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        let ends = self.nominations.values().map(Nomination::next_ms);
-        let successors = self.successors.values().map(|hold| hold.until_ms);
-        ends.chain(successors).chain(self.due_ms).min()
+    pub(crate) fn next_wake(&self) -> Option<UnixMillis> {
+        let ends = self.nominations.values().map(Nomination::next_wake);
+        let successors = self.successors.values().map(|hold| hold.until);
+        ends.chain(successors).chain(self.due_at).min()
     }
 
     /// Whether a timer has expired.
     #[must_use]
-    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
-        self.next_ms().is_some_and(|at| at <= now_ms)
+    pub(crate) fn is_due(&self, now: UnixMillis) -> bool {
+        self.next_wake().is_some_and(|at| at <= now)
     }
 
     /// Returns the nominated units of this class, each with its victims. The explainer lists them.
@@ -449,8 +451,8 @@ impl Preemptor {
         self.nominations.values().flat_map(Nomination::victims)
     }
 
-    fn wake_at(&mut self, at_ms: u64) {
-        let earliest = self.due_ms.map_or(at_ms, |due| due.min(at_ms));
-        self.due_ms = Some(earliest);
+    fn wake_at(&mut self, at: UnixMillis) {
+        let earliest = self.due_at.map_or(at, |due| due.min(at));
+        self.due_at = Some(earliest);
     }
 }

@@ -32,6 +32,7 @@ use forming::FormingGroups;
 pub(crate) use framework_queue::ClassDemand;
 use framework_queue::{FrameworkClass, FrameworkQueue};
 pub(crate) use front::QueueFront;
+use manifests::duration::Span;
 use manifests::kinds::GroupPlacement;
 use manifests::resources::Resources;
 pub use queries::QueuePosition;
@@ -40,8 +41,9 @@ pub use unit::SchedulingUnit;
 
 use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::time::UnixMillis;
 
-const MINUTE_MS: u64 = 60_000;
+const MINUTE: Span = Span::from_mins(1);
 
 /// Maximum number of times that the backoff doubles after failed bindings. The backoff thus grows
 /// from 50 ms to about 13 s.
@@ -70,7 +72,7 @@ pub struct SchedulingQueue {
     entries: HashMap<ObjectKey, QueuedTask>,
     /// Frameworks with at least one class that is not blocked.
     active: BTreeSet<ObjectKey>,
-    parked: BTreeSet<(u64, ObjectKey)>,
+    parked: BTreeSet<(UnixMillis, ObjectKey)>,
     /// The external frameworks that have got a pending task since `demand.rs` last took them.
     pub(crate) grown_externals: BTreeSet<ObjectKey>,
     forming: FormingGroups,
@@ -79,7 +81,7 @@ pub struct SchedulingQueue {
     total: Resources,
     sequence: u64,
     /// The most recent time passed to the queue.
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 /// The queue's state for one pending task.
@@ -89,7 +91,7 @@ struct QueuedTask {
     arrival: u64,
     /// Time at which the backoff after a failed binding ends. The task also waits for its own
     /// `notBefore`.
-    backoff_until_ms: u64,
+    backoff_until: UnixMillis,
     /// Number of failed bindings.
     failed_bindings: u32,
     state: QueueEntryState,
@@ -102,14 +104,19 @@ enum QueueEntryState {
     Detached,
     Queued(Arc<FrameworkClass>, TaskRank),
     /// Delayed until this time.
-    Parked(u64),
+    Parked(UnixMillis),
     /// Dequeued, with a pending binding.
     Claimed,
 }
 
 impl SchedulingQueue {
     /// Handles a task change by adding, requeueing or removing the task.
-    pub fn observe(&mut self, cache: &ObjectCache, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
+    pub fn observe(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedTask>,
+        now: UnixMillis,
+    ) {
         let old = delta.old.as_deref();
         let new = delta.new.as_deref();
         let Some(task) = new.filter(|task| task.is_pending()) else {
@@ -128,7 +135,7 @@ impl SchedulingQueue {
         }
         if !self.is_claimed(&task.key) {
             self.detach(&task.key);
-            self.enqueue(cache, task, now_ms);
+            self.enqueue(cache, task, now);
         }
     }
 
@@ -148,7 +155,7 @@ impl SchedulingQueue {
             *sequence += 1;
             QueuedTask {
                 arrival: *sequence,
-                backoff_until_ms: 0,
+                backoff_until: UnixMillis::EPOCH,
                 failed_bindings: 0,
                 state: QueueEntryState::Detached,
             }
@@ -156,16 +163,16 @@ impl SchedulingQueue {
     }
 
     /// Enqueues a pending task, or parks it until its earliest start time.
-    fn enqueue(&mut self, cache: &ObjectCache, task: &CachedTask, now_ms: u64) {
-        self.now_ms = now_ms;
+    fn enqueue(&mut self, cache: &ObjectCache, task: &CachedTask, now: UnixMillis) {
+        self.now = now;
         let entry = self.entry(&task.key);
-        let not_before = task.not_before_ms.max(entry.backoff_until_ms);
-        if not_before > now_ms {
+        let not_before = task.not_before.max(entry.backoff_until);
+        if not_before > now {
             entry.state = QueueEntryState::Parked(not_before);
             self.parked.insert((not_before, task.key.clone()));
             return;
         }
-        entry.backoff_until_ms = 0;
+        entry.backoff_until = UnixMillis::EPOCH;
         let arrival = entry.arrival;
         let known = self
             .frameworks
@@ -180,7 +187,7 @@ impl SchedulingQueue {
             .entry(task.framework.clone())
             .or_insert_with(|| FrameworkQueue::new(order));
         let class = classify(cache, task, queue.order());
-        let (class_key, rank) = queue.insert(&class, task, arrival, &self.total, now_ms);
+        let (class_key, rank) = queue.insert(&class, task, arrival, &self.total, now);
         self.entry(&task.key).state = QueueEntryState::Queued(class_key, rank);
         self.refresh_framework(&task.framework);
     }
@@ -194,12 +201,12 @@ impl SchedulingQueue {
         match state {
             QueueEntryState::Detached => {}
             QueueEntryState::Claimed => self.claimed = self.claimed.saturating_sub(1),
-            QueueEntryState::Parked(at_ms) => {
-                self.parked.remove(&(at_ms, key.clone()));
+            QueueEntryState::Parked(at) => {
+                self.parked.remove(&(at, key.clone()));
             }
             QueueEntryState::Queued(class_key, rank) => {
                 if let Some(queue) = self.frameworks.get_mut(&class_key.framework) {
-                    queue.remove(&class_key.class, rank, self.now_ms);
+                    queue.remove(&class_key.class, rank, self.now);
                 }
                 self.refresh_framework(&class_key.framework);
             }
@@ -253,9 +260,15 @@ impl SchedulingQueue {
         self.claimed
     }
 
-    /// Requeues a task whose binding failed, not before `until_ms`. The backoff doubles with each
+    /// Requeues a task whose binding failed, not before `until`. The backoff doubles with each
     /// failure, since a webhook may reject the binding forever.
-    pub fn requeue(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64, until_ms: u64) {
+    pub fn requeue(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        now: UnixMillis,
+        until: UnixMillis,
+    ) {
         if !self.is_claimed(key) {
             return;
         }
@@ -266,41 +279,37 @@ impl SchedulingQueue {
         };
         self.unblock_colocated(task);
         let entry = self.entry(key);
-        let backoff_ms =
-            until_ms.saturating_sub(now_ms) << entry.failed_bindings.min(BACKOFF_DOUBLINGS_MAX);
-        entry.backoff_until_ms = now_ms.saturating_add(backoff_ms);
+        let backoff =
+            until.saturating_since(now) * (1 << entry.failed_bindings.min(BACKOFF_DOUBLINGS_MAX));
+        entry.backoff_until = now.saturating_add(backoff);
         entry.failed_bindings = entry.failed_bindings.saturating_add(1);
-        self.enqueue(cache, task, now_ms);
+        self.enqueue(cache, task, now);
     }
 
     /// Enqueues the parked tasks that are due.
-    pub fn unpark_due(&mut self, cache: &ObjectCache, now_ms: u64) {
-        self.now_ms = now_ms;
-        for framework in self.forming.expire(now_ms) {
+    pub fn unpark_due(&mut self, cache: &ObjectCache, now: UnixMillis) {
+        self.now = now;
+        for framework in self.forming.expire(now) {
             self.refresh_framework(&framework);
         }
-        while self
-            .parked
-            .first()
-            .is_some_and(|(at_ms, _)| *at_ms <= now_ms)
-        {
+        while self.parked.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, key)) = self.parked.pop_first() else {
                 return;
             };
             self.detach(&key);
-            self.enqueue_if_pending(cache, &key, now_ms);
+            self.enqueue_if_pending(cache, &key, now);
         }
     }
 
     /// Returns the time at which the next parked task is due, or a group stops holding its place.
     #[must_use]
-    pub fn next_ms(&self) -> Option<u64> {
+    pub fn next_wake(&self) -> Option<UnixMillis> {
         let parked = self.parked.first().map(|(at, _)| *at);
-        parked.into_iter().chain(self.forming.next_ms()).min()
+        parked.into_iter().chain(self.forming.next_wake()).min()
     }
 
     /// Re-sorts the framework's tasks if a pool or framework change altered their ordering.
-    pub(crate) fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now_ms: u64) {
+    pub(crate) fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now: UnixMillis) {
         let order = QueueOrder::for_framework(cache, framework);
         let mut tasks = Vec::new();
         if self
@@ -314,14 +323,14 @@ impl SchedulingQueue {
         }
         for key in tasks {
             self.entry(&key).state = QueueEntryState::Detached;
-            self.enqueue_if_pending(cache, &key, now_ms);
+            self.enqueue_if_pending(cache, &key, now);
         }
     }
 
     /// Enqueues a detached task if it is still pending.
-    fn enqueue_if_pending(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64) {
+    fn enqueue_if_pending(&mut self, cache: &ObjectCache, key: &ObjectKey, now: UnixMillis) {
         match cache.queued_task(key).filter(|task| task.is_pending()) {
-            Some(task) => self.enqueue(cache, task, now_ms),
+            Some(task) => self.enqueue(cache, task, now),
             None => _ = self.entries.remove(key),
         }
     }
@@ -366,9 +375,9 @@ fn is_evicted_group(cache: &ObjectCache, group: &ObjectKey) -> bool {
 /// invalid request would otherwise share a class with tasks that request nothing, and block them.
 fn request_id(task: &CachedTask) -> u64 {
     // Fits in six bits, since a `u64` of milliseconds is less than 2^49 minutes.
-    let length = |ms: Option<u64>| {
-        ms.map_or(63, |ms| {
-            u64::from(u64::BITS - (ms / MINUTE_MS).leading_zeros())
+    let length = |span: Option<Span>| {
+        span.map_or(63, |span| {
+            u64::from(u64::BITS - (span.ms() / MINUTE.ms()).leading_zeros())
         })
     };
     let is_invalid = u64::from(task.request_error.is_some());
@@ -376,8 +385,8 @@ fn request_id(task: &CachedTask) -> u64 {
         | (u64::from(task.is_placeholder()) << 14)
         | (u64::from(task.is_movable_service()) << 13)
         | (is_invalid << 12)
-        | (length(task.expected_ms) << 6)
-        | length(task.run_ms())
+        | (length(task.expected_duration) << 6)
+        | length(task.run_duration())
 }
 
 fn is_claimed(entries: &HashMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
@@ -394,11 +403,11 @@ fn same_class_and_rank(old: &CachedTask, new: &CachedTask) -> bool {
         && old.request_error.is_some() == new.request_error.is_some()
         && old.priority == new.priority
         && old.bid.to_bits() == new.bid.to_bits()
-        && old.expected_ms == new.expected_ms
-        && old.run_ms() == new.run_ms()
+        && old.expected_duration == new.expected_duration
+        && old.run_duration() == new.run_duration()
         && old.is_service == new.is_service
         && old.group == new.group
         && old.gang_size() == new.gang_size()
         && old.attempt == new.attempt
-        && old.not_before_ms == new.not_before_ms
+        && old.not_before == new.not_before
 }

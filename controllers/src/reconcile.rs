@@ -63,6 +63,7 @@ mod volumes;
 use std::fmt::Debug;
 
 use manifests::bundle::TransactionOperation;
+use manifests::duration::Span;
 use serde::Serialize;
 use serde_json::json;
 
@@ -78,17 +79,18 @@ use crate::model::{Cacheable, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::queue::SchedulingQueue;
 use crate::spending::BidSpending;
+use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 use crate::txn;
 
 /// Returns all reconcilers, in the order in which they run.
 #[must_use]
-pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
+pub(crate) fn all(agent_timeout: Span) -> Vec<Box<dyn Reconciler>> {
     vec![
         Box::new(tasks::TaskReconciler::default()),
-        Box::new(liveness::AgentLivenessReconciler::new(agent_timeout_ms)),
+        Box::new(liveness::AgentLivenessReconciler::new(agent_timeout)),
         Box::new(stranded::StrandedTaskReconciler::default()),
-        Box::new(lost::LostTaskReconciler::new(agent_timeout_ms)),
+        Box::new(lost::LostTaskReconciler::new(agent_timeout)),
         Box::new(frameworks::FrameworkReconciler::default()),
         Box::new(groups::GroupReconciler::default()),
         Box::new(dependencies::DependencyReconciler::default()),
@@ -115,7 +117,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
 pub(crate) trait Reconciler: Debug + Send {
     /// Called after a change has been applied to the cache. It should only mark objects for a later
     /// reconcile, because the cache is incomplete until every kind has been listed.
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64);
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis);
 
     /// Called when what a framework or reservation waits for, or why, has changed. `owner` is its key
     /// in the scheduling queue.
@@ -126,14 +128,14 @@ pub(crate) trait Reconciler: Debug + Send {
     fn observe_recovery(&mut self, _cache: &ObjectCache) {}
 
     /// Called for events other than cache changes, such as heartbeat reports.
-    fn handle_event(&mut self, _event: &Event, _cache: &ObjectCache, _now_ms: u64) {}
+    fn handle_event(&mut self, _event: &Event, _cache: &ObjectCache, _now: UnixMillis) {}
 
     /// Reconciles the marked objects. Called after every batch of events, so it must be cheap when
     /// nothing is marked.
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult;
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult;
 
     /// Called with the result of a write. `about` is the write's [`ReconcileWrite::object`].
-    fn on_write_result(&mut self, _about: &ObjectRef, _outcome: &WriteOutcome, _now_ms: u64) {}
+    fn on_write_result(&mut self, _about: &ObjectRef, _outcome: &WriteOutcome, _now: UnixMillis) {}
 }
 
 /// The state that a reconciler may use.
@@ -171,7 +173,7 @@ pub(crate) struct ReconcileResult {
     /// Other effects for the I/O layer.
     pub effects: Vec<Effect>,
     /// The time of the next reconcile, unless an event arrives earlier.
-    pub wake_ms: Option<u64>,
+    pub wake_at: Option<UnixMillis>,
 }
 
 /// An atomic write issued by a reconciler.

@@ -11,10 +11,12 @@ use client::recorder::{
     object_reference,
 };
 use manifests::bundle::TransactionVerb;
+use manifests::duration::Span;
 
 use crate::effect::{EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 use crate::txn;
 use crate::write_operation::WriteOperation;
 
@@ -32,13 +34,13 @@ const PER_SECOND: u32 = 20;
 const WARNING_RESERVE: u32 = 60;
 
 /// Minimum interval between batches.
-const BATCH_INTERVAL_MS: u64 = 250;
+const BATCH_INTERVAL: Span = Span::from_ms(250);
 
 /// The reason of a summary Event.
 const SUMMARY_REASON: &str = "ManyTasks";
 
 /// Minimum interval between summary Events.
-const SUMMARY_INTERVAL_MS: u64 = 10_000;
+const SUMMARY_INTERVAL: Span = Span::from_secs(10);
 
 /// Queues, rate-limits and deduplicates Events.
 #[derive(Debug)]
@@ -49,8 +51,8 @@ pub(crate) struct EventBatcher {
     /// Counts of rate-limited Events, by framework and reason.
     suppressed: BTreeMap<ObjectKey, BTreeMap<&'static str, u64>>,
     in_flight: usize,
-    next_ms: u64,
-    next_summary_ms: u64,
+    next_at: UnixMillis,
+    next_summary: UnixMillis,
 }
 
 impl EventBatcher {
@@ -67,17 +69,17 @@ impl EventBatcher {
             waiting: Vec::new(),
             suppressed: BTreeMap::new(),
             in_flight: 0,
-            next_ms: 0,
-            next_summary_ms: 0,
+            next_at: UnixMillis::EPOCH,
+            next_summary: UnixMillis::EPOCH,
         }
     }
 
     /// Queues an Event, or only counts it if the rate limit is exceeded.
-    pub(crate) fn record(&mut self, record: EventRecord, now_ms: u64) {
+    pub(crate) fn record(&mut self, record: EventRecord, now: UnixMillis) {
         let burst = BURST - if record.warning { 0 } else { WARNING_RESERVE };
         let rate = TokenRate::per_second(PER_SECOND, burst);
-        let now = Duration::from_millis(now_ms);
-        if self.waiting.len() < BURST as usize && self.tokens.take(rate, now).is_ok() {
+        let since_epoch = Duration::from_millis(now.ms());
+        if self.waiting.len() < BURST as usize && self.tokens.take(rate, since_epoch).is_ok() {
             self.waiting.push(record);
         } else if let Some(framework) = record.framework {
             let sums = self.suppressed.entry(framework).or_default();
@@ -97,24 +99,24 @@ impl EventBatcher {
     /// Returns the time of the next batch. Returns `None` while a batch is in flight, because its
     /// response wakes the controller core.
     #[must_use]
-    pub(crate) fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<UnixMillis> {
         if self.in_flight > 0 {
             return None;
         }
 
-        let batch = (!self.waiting.is_empty()).then_some(self.next_ms);
-        let sums = (!self.suppressed.is_empty()).then_some(self.next_ms.max(self.next_summary_ms));
+        let batch = (!self.waiting.is_empty()).then_some(self.next_at);
+        let sums = (!self.suppressed.is_empty()).then_some(self.next_at.max(self.next_summary));
         [batch, sums].into_iter().flatten().min()
     }
 
     /// Returns the Event writes that are due.
-    pub(crate) fn flush(&mut self, cache: &ObjectCache, now_ms: u64) -> Vec<QueuedWrite> {
-        if self.in_flight > 0 || now_ms < self.next_ms {
+    pub(crate) fn flush(&mut self, cache: &ObjectCache, now: UnixMillis) -> Vec<QueuedWrite> {
+        if self.in_flight > 0 || now < self.next_at {
             return Vec::new();
         }
         let mut records = std::mem::take(&mut self.waiting);
-        if now_ms >= self.next_summary_ms && !self.suppressed.is_empty() {
-            self.next_summary_ms = now_ms + SUMMARY_INTERVAL_MS;
+        if now >= self.next_summary && !self.suppressed.is_empty() {
+            self.next_summary = now + SUMMARY_INTERVAL;
             let sums = std::mem::take(&mut self.suppressed);
             records.extend(
                 sums.iter()
@@ -122,9 +124,9 @@ impl EventBatcher {
             );
         }
         if !records.is_empty() {
-            self.next_ms = now_ms + BATCH_INTERVAL_MS;
+            self.next_at = now + BATCH_INTERVAL;
         }
-        let write = |record| self.write(record, now_ms);
+        let write = |record| self.write(record, now);
         let writes: Vec<_> = records.into_iter().filter_map(write).collect();
         self.in_flight = writes.len();
         writes
@@ -139,7 +141,7 @@ impl EventBatcher {
         }
     }
 
-    fn write(&mut self, record: EventRecord, now_ms: u64) -> Option<QueuedWrite> {
+    fn write(&mut self, record: EventRecord, now: UnixMillis) -> Option<QueuedWrite> {
         // Summary Events are never merged, because each summary counts different tasks.
         if record.reason == SUMMARY_REASON {
             self.recorder.forget(&record.uid, record.reason);
@@ -161,7 +163,7 @@ impl EventBatcher {
             _ => COMPONENT,
         };
         let source = event_source(component, None);
-        let now = txn::timestamp(now_ms);
+        let now = txn::timestamp(now);
         let event = self.recorder.record(report, source, now)?;
         let verb = if event.count > Some(1) {
             TransactionVerb::Patch
@@ -224,11 +226,11 @@ mod tests {
     fn a_repeat_increments_the_count_and_is_recreated_after_a_failure() {
         let mut recorder = EventBatcher::new(1);
         let cache = ObjectCache::default();
-        let mut report = |now_ms, well| {
-            recorder.record(record("t", "Started", false), now_ms);
-            let writes = recorder.flush(&cache, now_ms);
+        let mut report = |now, well| {
+            recorder.record(record("t", "Started", false), now);
+            let writes = recorder.flush(&cache, now);
             assert_eq!(
-                recorder.flush(&cache, now_ms + BATCH_INTERVAL_MS),
+                recorder.flush(&cache, now + BATCH_INTERVAL),
                 [],
                 "one batch at a time"
             );
@@ -236,23 +238,35 @@ mod tests {
             let operation = writes[0].operations[0].to_json();
             (operation.verb, operation.body["count"].as_u64().unwrap())
         };
-        assert_eq!(report(1_000, true), (TransactionVerb::Create, 1));
-        assert_eq!(report(2_000, false), (TransactionVerb::Patch, 2));
-        assert_eq!(report(3_000, true), (TransactionVerb::Create, 1));
+        assert_eq!(
+            report(UnixMillis::from_ms(1_000), true),
+            (TransactionVerb::Create, 1)
+        );
+        assert_eq!(
+            report(UnixMillis::from_ms(2_000), false),
+            (TransactionVerb::Patch, 2)
+        );
+        assert_eq!(
+            report(UnixMillis::from_ms(3_000), true),
+            (TransactionVerb::Create, 1)
+        );
     }
 
     #[test]
     fn beyond_the_rate_limit_only_warnings_are_written_and_the_rest_is_counted() {
         let mut recorder = EventBatcher::new(1);
         for n in 0..1_000 {
-            recorder.record(record(&format!("t{n}"), "Started", false), 1_000);
+            recorder.record(
+                record(&format!("t{n}"), "Started", false),
+                UnixMillis::from_ms(1_000),
+            );
         }
-        recorder.record(record("bad", "Failed", true), 1_000);
-        let reported = recorder.flush(&ObjectCache::default(), 1_000);
+        recorder.record(record("bad", "Failed", true), UnixMillis::from_ms(1_000));
+        let reported = recorder.flush(&ObjectCache::default(), UnixMillis::from_ms(1_000));
         let usual = (BURST - WARNING_RESERVE) as usize;
         assert_eq!(reported.len(), usual + 1);
         // The framework is not in the cache, so its summary is dropped.
         assert_eq!(recorder.suppressed.len(), 0);
-        assert_eq!(recorder.next_ms(), None);
+        assert_eq!(recorder.next_wake(), None);
     }
 }

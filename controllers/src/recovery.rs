@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use foldhash::HashMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::recovery::{
-    HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec,
-    RecoveryStatus, unix_ms,
+    HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus,
 };
 use manifests::wire::HeartbeatAges;
 use serde_json::json;
@@ -26,18 +26,19 @@ use self::heartbeat_interval::HeartbeatInterval;
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::model::{Cacheable, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AgentContact, CacheChange, ObjectCache, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Two default intervals between an agent's heartbeats.
-const SILENT_AFTER_MS: u64 = 8_000;
+const SILENT_AFTER: Span = Span::from_secs(8);
 
 /// The most agents whose silence or idle time is stored. A new leader times the others again.
 const STORED_AGENTS_MAX: usize = 1_000;
 
 /// Returns the time without a heartbeat after which an agent is silent. A leader that has led for
 /// this long has heard from every agent that can reach it.
-pub(crate) fn silent_after_ms(agent_timeout_ms: u64) -> u64 {
-    SILENT_AFTER_MS.min(agent_timeout_ms)
+pub(crate) fn silent_after(agent_timeout: Span) -> Span {
+    SILENT_AFTER.min(agent_timeout)
 }
 
 /// Whether Mesos frameworks are not notified of unreachable agents. The loss of a cluster's only
@@ -50,13 +51,13 @@ pub(crate) fn withholds_losses(cache: &ObjectCache) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryTracker {
     epoch: u64,
-    agent_timeout_ms: u64,
+    agent_timeout: Span,
     /// The Ready agents that have sent no heartbeat to this leader.
     unheard: BTreeSet<ObjectName>,
     /// Of the other Ready agents.
     intervals: HashMap<ObjectName, HeartbeatInterval>,
     /// By when this leader has heard from every agent that can reach it.
-    listened_ms: Option<u64>,
+    listened_at: Option<UnixMillis>,
     /// Whether no agent had been Ready at the first report. The time before that was no outage, although
     /// every later report repeats it as one.
     is_new_cluster: Option<bool>,
@@ -67,25 +68,32 @@ pub(crate) struct RecoveryTracker {
 }
 
 impl RecoveryTracker {
-    pub(crate) fn new(epoch: u64, agent_timeout_ms: u64) -> Self {
+    pub(crate) fn new(epoch: u64, agent_timeout: Span) -> Self {
         Self {
             epoch,
-            agent_timeout_ms,
+            agent_timeout,
             ..Self::default()
         }
     }
 
     /// Continues from the last leader's status. Returns since when agents have been idle.
-    pub(crate) fn load(&self, cache: &mut ObjectCache, now_ms: u64) -> BTreeMap<ObjectName, u64> {
+    pub(crate) fn load(
+        &self,
+        cache: &mut ObjectCache,
+        now: UnixMillis,
+    ) -> BTreeMap<ObjectName, UnixMillis> {
         let status = stored(cache).and_then(|state| state.object.status.clone());
         cache.recovery = RecoveryStatus {
             epoch: self.epoch,
             ..status.unwrap_or_default()
         };
-        hold::end_future_times(&mut cache.recovery, now_ms);
+        hold::end_future_times(&mut cache.recovery, now);
         let idle = std::mem::take(&mut cache.recovery.idle_since).into_iter();
         idle.filter_map(|(name, since)| {
-            Some((cache.agents.get(&*name)?.name.clone(), unix_ms(&since)))
+            Some((
+                cache.agents.get(&*name)?.name.clone(),
+                UnixMillis::from(&since),
+            ))
         })
         .collect()
     }
@@ -100,19 +108,19 @@ impl RecoveryTracker {
         &mut self,
         cache: &mut ObjectCache,
         report: Option<&HeartbeatAges>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
-        let is_due = Self::next_ms(cache).is_some_and(|at_ms| at_ms <= now_ms);
+        let is_due = Self::next_wake(cache).is_some_and(|at| at <= now);
         if !(std::mem::take(&mut self.needs_census) || is_due || report.is_some()) {
             return false;
         }
         let cause_before = cache.recovery.held_by(HoldScope::LostHosts);
         let outages_before = cache.recovery.outages.clone();
         if let Some(report) = report {
-            let leading_since_ms = now_ms.saturating_sub(report.leading_ms);
-            self.listened_ms
-                .get_or_insert(leading_since_ms + silent_after_ms(self.agent_timeout_ms));
-            self.record_silence(cache, report, now_ms);
+            let leading_since = now.saturating_sub(Span::from_ms(report.leading_ms));
+            self.listened_at
+                .get_or_insert(leading_since + silent_after(self.agent_timeout));
+            self.record_silence(cache, report, now);
             let is_new_cluster = *self.is_new_cluster.get_or_insert_with(|| {
                 let mut agents = cache.agents.iter();
                 agents.all(|agent| agent.phase == AgentPhase::Registering)
@@ -120,37 +128,31 @@ impl RecoveryTracker {
             if let Some(outage) = report.outage
                 && (outage.lasted_ms.is_some() || !is_new_cluster)
             {
-                hold::record_server_outage(&mut cache.recovery, outage, now_ms);
+                hold::record_server_outage(&mut cache.recovery, outage, now);
             }
         }
-        let contact_ms = |name: &ObjectName| {
-            let age_ms = self
+        let contact_at = |name: &ObjectName| {
+            let age = self
                 .intervals
                 .get(name)
-                .and_then(HeartbeatInterval::contact_age_ms);
-            age_ms.map_or(0, |age_ms| now_ms.saturating_sub(age_ms))
+                .and_then(HeartbeatInterval::contact_age);
+            age.map_or(UnixMillis::EPOCH, |age| now.saturating_sub(age))
         };
-        let census = AgentCensus::take(
-            cache,
-            &self.unheard,
-            contact_ms,
-            self.agent_timeout_ms,
-            now_ms,
-        );
+        let census = AgentCensus::take(cache, &self.unheard, contact_at, self.agent_timeout, now);
         if report.is_some()
-            && let AgentContact::Until(heard_ms) = &mut cache.agent_contact
+            && let AgentContact::Until(heard_at) = &mut cache.agent_contact
         {
             // If all agents are silent, the hold decides.
-            *heard_ms = census.contact_ms.unwrap_or(now_ms);
+            *heard_at = census.contact_at.unwrap_or(now);
         }
-        let listened_ms = self.listened_ms.unwrap_or(0);
+        let listened_at = self.listened_at.unwrap_or(UnixMillis::EPOCH);
         hold::advance(
             &mut cache.recovery,
             census,
             cache.agent_contact,
-            self.agent_timeout_ms,
-            listened_ms,
-            now_ms,
+            self.agent_timeout,
+            listened_at,
+            now,
         );
         self.needs_write = true;
         let cause = cache.recovery.held_by(HoldScope::LostHosts);
@@ -162,9 +164,12 @@ impl RecoveryTracker {
         cause != cause_before || cache.recovery.outages != outages_before
     }
 
-    fn record_silence(&mut self, cache: &mut ObjectCache, report: &HeartbeatAges, now_ms: u64) {
-        let ages = report.items.iter().map(|item| (&*item.agent, item.age_ms));
-        let ages: HashMap<&str, u64> = ages.collect();
+    fn record_silence(&mut self, cache: &mut ObjectCache, report: &HeartbeatAges, now: UnixMillis) {
+        let ages = report
+            .items
+            .iter()
+            .map(|item| (&*item.agent, Span::from_ms(item.age_ms)));
+        let ages: HashMap<&str, Span> = ages.collect();
         let mut known = std::mem::take(&mut cache.recovery.silent_since);
         let intervals = std::mem::take(&mut self.intervals);
         self.unheard.clear();
@@ -173,22 +178,22 @@ impl RecoveryTracker {
             .iter()
             .filter(|agent| agent.phase == AgentPhase::Ready)
         {
-            let age_ms = ages.get(&*agent.name).copied();
-            let silence_ms = age_ms.unwrap_or(report.leading_ms);
+            let age = ages.get(&*agent.name).copied();
+            let silence = age.unwrap_or(Span::from_ms(report.leading_ms));
             let mut interval = intervals.get(&agent.name).copied().unwrap_or_default();
-            if let Some(age_ms) = age_ms {
-                interval.observe(age_ms, report.leading_ms);
+            if let Some(age) = age {
+                interval.observe(age, Span::from_ms(report.leading_ms));
                 self.intervals.insert(agent.name.clone(), interval);
             }
             // Agents with a long interval would otherwise look like a partition before each heartbeat.
-            let usual_ms = SILENT_AFTER_MS.max(2 * interval.interval_ms());
-            let is_silent = silence_ms > usual_ms.min(self.agent_timeout_ms);
-            if age_ms.is_none() {
+            let usual = SILENT_AFTER.max(interval.interval() * 2);
+            let is_silent = silence > usual.min(self.agent_timeout);
+            if age.is_none() {
                 self.unheard.insert(agent.name.clone());
             } else if !is_silent {
                 continue;
             }
-            let new = || is_silent.then(|| micro_time(now_ms.saturating_sub(silence_ms)));
+            let new = || is_silent.then(|| micro_time(now.saturating_sub(silence)));
             if let Some(since) = known.remove(&*agent.name).or_else(new) {
                 cache
                     .recovery
@@ -199,17 +204,17 @@ impl RecoveryTracker {
     }
 
     /// Returns when the hold ends by itself. Where heartbeats are reported, a report ends it.
-    pub(crate) fn next_ms(cache: &ObjectCache) -> Option<u64> {
+    pub(crate) fn next_wake(cache: &ObjectCache) -> Option<UnixMillis> {
         let ends_at = cache.recovery.hold.as_ref()?.ends_at.as_ref()?;
-        (cache.agent_contact == AgentContact::NotExpected).then(|| unix_ms(ends_at))
+        (cache.agent_contact == AgentContact::NotExpected).then(|| UnixMillis::from(ends_at))
     }
 
     /// Returns the write that stores the status, if it has changed.
     pub(crate) fn write(
         &mut self,
         cache: &ObjectCache,
-        idle_since_ms: &BTreeMap<ObjectName, u64>,
-        now_ms: u64,
+        idle_since: &BTreeMap<ObjectName, UnixMillis>,
+        now: UnixMillis,
     ) -> Option<QueuedWrite> {
         if self.is_writing || !std::mem::take(&mut self.needs_write) {
             return None;
@@ -221,10 +226,10 @@ impl RecoveryTracker {
             .take(STORED_AGENTS_MAX)
             .collect();
         // The gaps between short tasks are not worth a write.
-        status.idle_since = idle_since_ms
+        status.idle_since = idle_since
             .iter()
-            .filter(|(_, since_ms)| now_ms.saturating_sub(**since_ms) >= OUTAGE_MIN_MS)
-            .map(|(name, since_ms)| (name.to_string(), micro_time(*since_ms)))
+            .filter(|(_, since)| now.saturating_since(**since) >= Span::from_ms(OUTAGE_MIN_MS))
+            .map(|(name, since)| (name.to_string(), micro_time(*since)))
             .take(STORED_AGENTS_MAX)
             .collect();
         let operations = match stored(cache) {
@@ -254,7 +259,7 @@ fn stored(cache: &ObjectCache) -> Option<&RawObject<RecoveryState>> {
 fn create(status: &RecoveryStatus) -> Vec<TransactionOperation> {
     let state = RecoveryState::new(RECOVERY_STATE_NAME, RecoveryStateSpec {});
     let body = json!(state);
-    let object = object_ref(&RawObject::parse(state, 0));
+    let object = object_ref(&RawObject::parse(state, UnixMillis::EPOCH));
     let create = TransactionOperation {
         target: txn::object_target(&object),
         subresource: None,
@@ -267,6 +272,6 @@ fn create(status: &RecoveryStatus) -> Vec<TransactionOperation> {
     ]
 }
 
-fn micro_time(ms: u64) -> MicroTime {
-    MicroTime(txn::timestamp(ms))
+fn micro_time(at: UnixMillis) -> MicroTime {
+    MicroTime(txn::timestamp(at))
 }

@@ -6,18 +6,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::pool::{BidBudget, Spending};
 use manifests::lifecycle::TaskState;
 
 use crate::model::{CachedTask, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The longest interval between updates while a task is charged.
-const INTERVAL_MS: u64 = 10_000;
+const INTERVAL: Span = Span::from_secs(10);
 
 /// The longest time that one update charges. The leader was frozen or cut off for the rest.
-const GAP_MAX_MS: u64 = 2 * INTERVAL_MS;
+const GAP_MAX: Span = INTERVAL.saturating_mul(2);
 
 /// Converts a price in millionths for an hour, multiplied by milliseconds, to an amount.
 const MILLIONTH_MS_PER_UNIT: f64 = 1e6 * 3_600_000.0;
@@ -27,21 +29,21 @@ const MILLIONTH_MS_PER_UNIT: f64 = 1e6 * 3_600_000.0;
 pub(crate) struct BidSpending {
     accounts: BTreeMap<(ObjectName, ObjectName), BidAccount>,
     /// When the next update is due.
-    next_ms: Option<u64>,
+    next_at: Option<UnixMillis>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct BidAccount {
     /// The sum of the prices of the running tasks, in millionths for an hour.
     rate: i128,
-    /// The amount spent in the period that contains `at_ms`, with the overdraft of earlier ones.
+    /// The amount spent in the period that contains `at`, with the overdraft of earlier ones.
     spent: f64,
-    at_ms: u64,
+    at: UnixMillis,
 }
 
 impl BidSpending {
     /// Handles a cache change.
-    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         if let CacheChange::Task(delta) = change {
             let [old, new] = [&delta.old, &delta.new].map(|task| price(task.as_deref()?));
             if old == new {
@@ -51,54 +53,58 @@ impl BidSpending {
             for (key, change) in changes {
                 let budget = cache.pools.get(&key.0).and_then(|pool| pool.budget);
                 let account = self.accounts.entry(key).or_default();
-                account.accrue(budget, now_ms);
+                account.accrue(budget, now);
                 account.rate += change;
             }
-            self.next_ms = Some(now_ms);
+            self.next_at = Some(now);
         } else if let CacheChange::Pool(delta) = change
             && delta.versions().any(|pool| pool.budget.is_some())
         {
-            self.next_ms = Some(now_ms);
+            self.next_at = Some(now);
         }
     }
 
     /// Continues from the stored sums, once the cache is complete.
-    pub(crate) fn load(&mut self, cache: &ObjectCache, now_ms: u64) {
+    pub(crate) fn load(&mut self, cache: &ObjectCache, now: UnixMillis) {
         for account in self.accounts.values_mut() {
-            (account.spent, account.at_ms) = (0.0, now_ms);
+            (account.spent, account.at) = (0.0, now);
         }
         for pool in cache.pools.iter() {
             let Some((budget, stored)) = pool.budget.zip(pool.status.spending.as_ref()) else {
                 continue;
             };
             // The stored time is rounded down to a second, which may be in the period before.
-            let since_ms = u64::try_from(stored.since.0.as_millisecond()).unwrap_or(0);
-            let since_ms = since_ms.next_multiple_of(budget.period.ms());
+            let since = UnixMillis::from_timestamp(stored.since.0);
+            let since = since.round_up(budget.period);
             for (namespace, spent) in &stored.namespaces {
                 let key = (pool.name.clone(), namespace.into());
                 let account = self.accounts.entry(key).or_default();
                 account.spent = *spent;
-                account.repay(budget, since_ms, now_ms);
-                account.at_ms = now_ms;
+                account.repay(budget, since, now);
+                account.at = now;
             }
         }
-        self.next_ms = Some(now_ms);
+        self.next_at = Some(now);
     }
 
     /// Brings the accounts up to date if that is due. Returns the pools in which a namespace has just
     /// spent its budget, or has one again.
-    pub(crate) fn update(&mut self, cache: &mut ObjectCache, now_ms: u64) -> BTreeSet<ObjectName> {
-        if self.next_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+    pub(crate) fn update(
+        &mut self,
+        cache: &mut ObjectCache,
+        now: UnixMillis,
+    ) -> BTreeSet<ObjectName> {
+        if self.next_at.take_if(|at| *at <= now).is_none() {
             return BTreeSet::new();
         }
         let mut spent = BTreeSet::new();
         self.accounts.retain(|key, account| {
             let budget = cache.pools.get(&key.0).and_then(|pool| pool.budget);
-            account.accrue(budget, now_ms);
+            account.accrue(budget, now);
             if let Some(budget) = budget {
                 spent.extend((account.spent >= budget.amount).then(|| key.clone()));
-                let times = self.next_ms.into_iter().chain(account.next_ms(budget));
-                self.next_ms = times.min();
+                let times = self.next_at.into_iter().chain(account.next_wake(budget));
+                self.next_at = times.min();
             }
             account.rate != 0 || account.spent > 0.0
         });
@@ -109,22 +115,22 @@ impl BidSpending {
     }
 
     /// Returns when the next update is due.
-    pub(crate) const fn next_ms(&self) -> Option<u64> {
-        self.next_ms
+    pub(crate) const fn next_wake(&self) -> Option<UnixMillis> {
+        self.next_at
     }
 
     /// Returns the pool's `status.spending`.
-    pub(crate) fn status(&self, pool: &ObjectName, budget: BidBudget, now_ms: u64) -> Spending {
+    pub(crate) fn status(&self, pool: &ObjectName, budget: BidBudget, now: UnixMillis) -> Spending {
         let from_first = self.accounts.range((pool.clone(), ObjectName::default())..);
         let own = from_first.take_while(|((of, _), _)| of == pool);
         let amounts = own.map(|((_, namespace), account)| {
             let mut account = account.clone();
-            account.accrue(Some(budget), now_ms);
+            account.accrue(Some(budget), now);
             // Rounding down never charges too much.
             (namespace.to_string(), (account.spent * 1e6).floor() / 1e6)
         });
         Spending {
-            since: txn::condition_time(period_start_ms(budget, now_ms)),
+            since: txn::condition_time(period_start(budget, now)),
             namespaces: amounts.filter(|(_, spent)| *spent > 0.0).collect(),
         }
     }
@@ -138,46 +144,46 @@ impl BidSpending {
 )]
 impl BidAccount {
     /// Charges the time since the last update.
-    fn accrue(&mut self, budget: Option<BidBudget>, now_ms: u64) {
+    fn accrue(&mut self, budget: Option<BidBudget>, now: UnixMillis) {
         if let Some(budget) = budget {
-            let from_ms = self.at_ms.max(now_ms.saturating_sub(GAP_MAX_MS));
-            let period_ms = period_start_ms(budget, now_ms).max(from_ms);
-            self.charge(period_ms - from_ms);
-            self.repay(budget, self.at_ms, now_ms);
-            self.charge(now_ms.saturating_sub(period_ms));
+            let from = self.at.max(now.saturating_sub(GAP_MAX));
+            let period = period_start(budget, now).max(from);
+            self.charge(period - from);
+            self.repay(budget, self.at, now);
+            self.charge(now.saturating_since(period));
         } else {
             self.spent = 0.0;
         }
-        self.at_ms = self.at_ms.max(now_ms);
+        self.at = self.at.max(now);
     }
 
-    fn charge(&mut self, elapsed_ms: u64) {
-        self.spent += self.rate as f64 * elapsed_ms as f64 / MILLIONTH_MS_PER_UNIT;
+    fn charge(&mut self, elapsed: Span) {
+        self.spent += self.rate as f64 * elapsed.ms() as f64 / MILLIONTH_MS_PER_UNIT;
     }
 
     /// Subtracts the budget of each period that has ended between the two times. If an overdraft
     /// vanished, a bid far above the budget would win again in every period. Nothing is saved up.
-    fn repay(&mut self, budget: BidBudget, from_ms: u64, now_ms: u64) {
-        let period_ms = budget.period.ms();
-        let periods = (now_ms / period_ms).saturating_sub(from_ms / period_ms);
+    fn repay(&mut self, budget: BidBudget, from: UnixMillis, now: UnixMillis) {
+        let period = budget.period;
+        let periods = (now.ms() / period.ms()).saturating_sub(from.ms() / period.ms());
         self.spent = (self.spent - budget.amount * periods as f64).max(0.0);
     }
 
     /// Returns when the account must be updated again.
-    fn next_ms(&self, budget: BidBudget) -> Option<u64> {
-        let end_ms = period_start_ms(budget, self.at_ms).saturating_add(budget.period.ms());
+    fn next_wake(&self, budget: BidBudget) -> Option<UnixMillis> {
+        let end = period_start(budget, self.at).saturating_add(budget.period);
         if self.rate <= 0 {
-            return (self.spent > 0.0).then_some(end_ms);
+            return (self.spent > 0.0).then_some(end);
         }
         let left = (self.spent < budget.amount).then_some(budget.amount - self.spent);
         let lasts_ms = left.map(|left| (left * MILLIONTH_MS_PER_UNIT / self.rate as f64) as u64);
-        let wait_ms = lasts_ms.unwrap_or(INTERVAL_MS).min(INTERVAL_MS) + 1;
-        Some(end_ms.min(self.at_ms + wait_ms))
+        let wait = lasts_ms.map_or(INTERVAL, Span::from_ms).min(INTERVAL) + Span::from_ms(1);
+        Some(end.min(self.at + wait))
     }
 }
 
-const fn period_start_ms(budget: BidBudget, now_ms: u64) -> u64 {
-    now_ms - now_ms % budget.period.ms()
+const fn period_start(budget: BidBudget, now: UnixMillis) -> UnixMillis {
+    now.round_down(budget.period)
 }
 
 /// Returns the account that a task is charged to, and its price. Nobody knows whether an unreachable

@@ -6,6 +6,7 @@ use manifests::lifecycle::TaskState;
 use crate::effect::EventRecord;
 use crate::model::CachedTask;
 use crate::object_cache::ObjectDelta;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns the Events for a task change. An agent may skip states, so a task that terminated with
@@ -51,10 +52,10 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
         TaskState::Pending if run > 1 => {
             let next = if task.outdated {
                 format!("run {run} follows with the changed spec")
-            } else if task.not_before_ms == 0 {
+            } else if task.not_before == UnixMillis::EPOCH {
                 format!("run {run} follows")
             } else {
-                let at = txn::format_time(task.not_before_ms);
+                let at = txn::format_time(task.not_before);
                 format!("run {run} starts no earlier than {at}")
             };
             let text = format!("run {} ended as {before}; {next}", run - 1);

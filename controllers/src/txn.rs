@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectRef};
+use crate::time::UnixMillis;
 
 /// Returns the target for a `stoa.dev/v1` object.
 fn target(resource: &str, namespace: Option<&str>, name: &str) -> TransactionTarget {
@@ -140,24 +141,24 @@ pub(crate) fn preconditions(meta: &CachedMeta) -> Value {
 
 /// Formats a `MicroTime`: RFC 3339 with microseconds.
 #[must_use]
-pub fn format_micro_time(ms: u64) -> String {
-    format!("{:.6}", timestamp(ms))
+pub fn format_micro_time(at: impl Into<UnixMillis>) -> String {
+    format!("{:.6}", timestamp(at))
 }
 
 /// Formats a `Time`: RFC 3339 in whole seconds.
 #[must_use]
-pub fn format_time(ms: u64) -> String {
-    format!("{:.0}", timestamp(ms))
+pub fn format_time(at: impl Into<UnixMillis>) -> String {
+    format!("{:.0}", timestamp(at))
 }
 
 /// Returns a `Time` truncated to whole seconds, as used in conditions.
-pub(crate) fn condition_time(ms: u64) -> Time {
-    Time(timestamp(ms / 1_000 * 1_000))
+pub(crate) fn condition_time(at: UnixMillis) -> Time {
+    Time(timestamp(at.whole_second()))
 }
 
-/// Converts Unix milliseconds, saturating at the latest time.
-pub fn timestamp(ms: u64) -> jiff::Timestamp {
-    i64::try_from(ms)
+/// Converts an instant, saturating at the latest time.
+pub fn timestamp(at: impl Into<UnixMillis>) -> jiff::Timestamp {
+    i64::try_from(at.into().ms())
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
         .unwrap_or(jiff::Timestamp::MAX)

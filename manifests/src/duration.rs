@@ -1,5 +1,6 @@
 //! `Span`: a human-readable duration such as `30s`, `1h30m`, `1.5h`, `500ms` or `1w2d`.
 
+mod arithmetic;
 mod flag;
 mod go;
 
@@ -33,16 +34,38 @@ const UNITS: [(&str, u64); 6] = [
 const PATTERN: &str = r"^([0-9]+([.][0-9]+)?(ms|w|d|h|m|s))+$";
 
 impl Span {
+    /// The empty span.
+    pub const ZERO: Self = Self(0);
+
+    /// The longest span, at which arithmetic saturates.
+    pub const MAX: Self = Self(u64::MAX);
+
     /// Creates a span from milliseconds.
+    #[inline]
     #[must_use]
     pub const fn from_ms(ms: u64) -> Self {
         Self(ms)
     }
 
     /// Creates a span from seconds, saturating on overflow.
+    #[inline]
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1_000))
+    }
+
+    /// Creates a span from minutes, saturating on overflow.
+    #[inline]
+    #[must_use]
+    pub const fn from_mins(minutes: u64) -> Self {
+        Self(minutes.saturating_mul(60_000))
+    }
+
+    /// Creates a span from hours, saturating on overflow.
+    #[inline]
+    #[must_use]
+    pub const fn from_hours(hours: u64) -> Self {
+        Self(hours.saturating_mul(3_600_000))
     }
 
     /// Parses the value of a field or an annotation. Earlier releases must be able to read what is
@@ -58,12 +81,21 @@ impl Span {
     }
 
     /// Returns the span in milliseconds.
+    #[inline]
     #[must_use]
     pub const fn ms(self) -> u64 {
         self.0
     }
 
+    /// Returns the span in whole seconds, rounded down.
+    #[inline]
+    #[must_use]
+    pub const fn as_secs(self) -> u64 {
+        self.0 / 1_000
+    }
+
     /// Converts the span to a `Duration`.
+    #[inline]
     #[must_use]
     pub const fn as_duration(self) -> Duration {
         Duration::from_millis(self.0)

@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     }
     let ledger = core.allocator.ledger();
     let shares = core.allocator.shares();
-    let search = DefragSearch::new(&core.cache, ledger, shares, true, now_ms);
+    let search = DefragSearch::new(&core.cache, ledger, shares, true, now_ms.into());
     let plans: Vec<DefragPlan> = search.plans().collect();
     output::line(&format_plans(&plans))
 }
@@ -168,7 +168,7 @@ mod tests {
         let shares = core.allocator.shares();
         let now_ms = simulation.now_ms();
         let plans = |all| {
-            let search = DefragSearch::new(&core.cache, ledger, shares, all, now_ms);
+            let search = DefragSearch::new(&core.cache, ledger, shares, all, now_ms.into());
             search.plans().collect::<Vec<DefragPlan>>()
         };
         assert!(plans(false).is_empty(), "no pool allows it");

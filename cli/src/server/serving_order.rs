@@ -19,13 +19,13 @@ pub(super) fn serving_order(
     now_ms: u64,
 ) -> Vec<usize> {
     let mut shares = Shares::default();
-    shares.set_time(now_ms);
+    shares.set_time(now_ms.into());
     shares.exclude(unshared.clone());
     shares.set_total(&competing.total);
     let queues = competing.queues.iter().enumerate();
     let targets: Vec<_> = queues.map(|(index, it)| queue_target(index, it)).collect();
     let pools = competing.pools.into_iter();
-    let pools = pools.map(|pool| Arc::new(CachedPool::parse(pool, now_ms)));
+    let pools = pools.map(|pool| Arc::new(CachedPool::parse(pool, now_ms.into())));
     let pools: Vec<_> = pools.collect();
     for pool in &pools {
         shares.set_pool(&pool.name, Some(pool));

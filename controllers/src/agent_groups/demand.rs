@@ -42,7 +42,7 @@ pub(super) fn work_on_ending_hosts(cache: &ObjectCache) -> impl Iterator<Item = 
     let ending = cache
         .agents
         .iter()
-        .filter(|agent| agent.ends_ms().is_some());
+        .filter(|agent| agent.ends_at().is_some());
     ending
         .flat_map(|agent| cache.work_on(&agent.name))
         .filter(|task| !task.is_stopping())

@@ -1,12 +1,14 @@
 //! Whether a host has failed: it has ended, or has not become usable in time.
 
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState};
-use manifests::kinds::recovery::{HoldScope, unix_ms};
+use manifests::kinds::recovery::HoldScope;
 
 use super::lost_hosts::hold_for_members;
 use crate::model::CachedAgent;
 use crate::object_cache::ObjectCache;
+use crate::time::{PausedDeadlines, UnixMillis};
 
 /// Whether the agent has not registered, or still has a start-up taint and no work.
 pub(super) fn is_starting(cache: &ObjectCache, agent: &CachedAgent, spec: &AgentGroupSpec) -> bool {
@@ -24,26 +26,26 @@ pub(super) fn is_starting(cache: &ObjectCache, agent: &CachedAgent, spec: &Agent
 }
 
 /// A creation time has whole seconds.
-pub(super) fn deadline_ms(
+pub(super) fn deadline(
     cache: &ObjectCache,
     agent: &CachedAgent,
     spec: &AgentGroupSpec,
-    now_ms: u64,
-) -> Option<u64> {
-    let timeout_ms = spec.start_timeout().ms() + 1_000;
+    now: UnixMillis,
+) -> Option<UnixMillis> {
+    let timeout = spec.start_timeout() + Span::from_secs(1);
     // Whether this host registers decides about the hold, so its timeout cannot wait for that.
     if let Some(hold) = hold_for_members(cache).filter(|hold| hold.ends_at.is_none()) {
-        let since_ms = agent.meta.created_ms.max(unix_ms(&hold.since));
+        let since = agent.meta.created_at.max(UnixMillis::from(&hold.since));
         return Some(
             cache
                 .recovery
-                .after_outages_ms(HoldScope::Heartbeats, since_ms, timeout_ms),
+                .after_outages(HoldScope::Heartbeats, since, timeout),
         );
     }
     cache
         .recovery
-        .deadline_ms(HoldScope::Cluster, agent.meta.created_ms, timeout_ms)
-        .map(|at_ms| cache.agent_contact.confirmed_ms(at_ms, now_ms))
+        .deadline(HoldScope::Cluster, agent.meta.created_at, timeout)
+        .map(|at| cache.agent_contact.confirmed_at(at, now))
 }
 
 /// Returns the reason and the message if the agent's host has failed. A start command that fails
@@ -52,7 +54,7 @@ pub(super) fn failure(
     cache: &ObjectCache,
     agent: &CachedAgent,
     spec: &AgentGroupSpec,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<(&'static str, String)> {
     let host = agent.provisioning();
     let state = host.map(|host| host.state);
@@ -72,7 +74,7 @@ pub(super) fn failure(
             (HostProvisioning::START_FAILED, "did not start".to_owned())
         }
         _ if is_starting(cache, agent, spec)
-            && deadline_ms(cache, agent, spec, now_ms).is_some_and(|at_ms| at_ms <= now_ms) =>
+            && deadline(cache, agent, spec, now).is_some_and(|at| at <= now) =>
         {
             let step = if is_new {
                 "register"

@@ -2,30 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::agent_group::{GroupBackoff, HOST_FINALIZER, LEASE_MS, ProvisionerLease};
 
 use manifests::kinds::recovery::{HoldScope, OutageCause};
 use manifests::kinds::{AgentGroup, AgentPhase};
 
 use super::ScalingPass;
-use super::failure::{deadline_ms, failure, is_starting};
+use super::failure::{deadline, failure, is_starting};
 use crate::allocator::Allocator;
 use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::time::UnixMillis;
 use crate::txn;
 
 pub(super) type CachedAgentGroup = RawObject<AgentGroup>;
 
 /// The first backoff after a host has failed. It doubles with each failure in a row.
-const BACKOFF_MS: u64 = 10_000;
-const BACKOFF_MAX_MS: u64 = 600_000;
+const BACKOFF: Span = Span::from_secs(10);
+const BACKOFF_MAX: Span = Span::from_mins(10);
 
 /// A provisioner counts as running for this long after a renewal. A standby takes over sooner.
-const ALIVE_MS: u64 = 2 * LEASE_MS;
+const ALIVE_FOR: Span = Span::from_ms(2 * LEASE_MS);
 
 /// A new leader trusts a lease that is younger than this by its own clock.
-const CLOCK_SKEW_MS: u64 = 300_000;
+const CLOCK_SKEW: Span = Span::from_mins(5);
 
 /// The controller's memory of one group.
 #[derive(Debug, Default)]
@@ -40,9 +42,9 @@ pub(super) struct GroupState {
     failed: BTreeSet<ObjectName>,
     pub(super) backoff: Option<GroupBackoff>,
     /// When the leases of the provisioner and of its standby end.
-    lease_ends_ms: [u64; 2],
+    lease_ends_at: [UnixMillis; 2],
     /// Since when this leader has seen a provisioner without interruption.
-    pub(super) provided_since_ms: u64,
+    pub(super) provided_since: UnixMillis,
     /// Why the last new Agent was rejected.
     pub(super) rejection: Option<String>,
 }
@@ -53,7 +55,7 @@ impl GroupState {
         self.members.len() + self.requested.len()
     }
 
-    pub(super) fn observe_group(&mut self, delta: &ObjectDelta<CachedAgentGroup>, now_ms: u64) {
+    pub(super) fn observe_group(&mut self, delta: &ObjectDelta<CachedAgentGroup>, now: UnixMillis) {
         let is_same = delta
             .old
             .as_ref()
@@ -75,30 +77,30 @@ impl GroupState {
                 [status.provisioner.as_ref(), status.standby.as_ref()]
             })
         });
-        if self.lease_ends_ms[0] <= now_ms {
-            self.provided_since_ms = now_ms;
+        if self.lease_ends_at[0] <= now {
+            self.provided_since = now;
         }
-        for ((end_ms, old), new) in self.lease_ends_ms.iter_mut().zip(old).zip(new) {
+        for ((end, old), new) in self.lease_ends_at.iter_mut().zip(old).zip(new) {
             let is_recent = |lease: &ProvisionerLease| {
-                let renewed_ms = lease
+                let renewed_at = lease
                     .renewed_at
                     .as_ref()
-                    .and_then(|at| u64::try_from(at.0.as_millisecond()).ok());
-                is_same || renewed_ms.is_some_and(|at_ms| now_ms < at_ms + CLOCK_SKEW_MS)
+                    .and_then(|at| UnixMillis::checked_from_timestamp(at.0));
+                is_same || renewed_at.is_some_and(|at| now < at + CLOCK_SKEW)
             };
             if old != new || !is_same {
-                *end_ms = if new.is_some_and(is_recent) {
-                    now_ms + ALIVE_MS
+                *end = if new.is_some_and(is_recent) {
+                    now + ALIVE_FOR
                 } else {
-                    0
+                    UnixMillis::EPOCH
                 };
             }
         }
     }
 
     /// Ends the backoff, unless the agent is of the same attempt as one that failed.
-    pub(super) fn on_ready(&mut self, now_ms: u64) {
-        if self.backoff_until_ms() <= now_ms {
+    pub(super) fn on_ready(&mut self, now: UnixMillis) {
+        if self.backoff_until() <= now {
             self.backoff = None;
         }
     }
@@ -123,26 +125,26 @@ impl GroupState {
     fn leases<'a>(
         &self,
         group: Option<&'a CachedAgentGroup>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> [Option<&'a ProvisionerLease>; 2] {
         let status = group.and_then(|group| group.object.status.as_ref());
         let mut leases = status.map_or([None, None], |status| {
             [status.provisioner.as_ref(), status.standby.as_ref()]
         });
-        for (lease, end_ms) in leases.iter_mut().zip(self.lease_ends_ms) {
-            lease.take_if(|_| end_ms <= now_ms);
+        for (lease, end) in leases.iter_mut().zip(self.lease_ends_at) {
+            lease.take_if(|_| end <= now);
         }
         leases
     }
 
-    fn backoff_until_ms(&self) -> u64 {
+    fn backoff_until(&self) -> UnixMillis {
         let until = self
             .backoff
             .as_ref()
             .and_then(|backoff| backoff.until.as_ref());
         until
-            .and_then(|at| u64::try_from(at.0.as_millisecond()).ok())
-            .unwrap_or(0)
+            .and_then(|at| UnixMillis::checked_from_timestamp(at.0))
+            .unwrap_or(UnixMillis::EPOCH)
     }
 
     /// Counts new failures, forgets the agents that are gone, and sets the group's timers.
@@ -151,7 +153,7 @@ impl GroupState {
         cache: &ObjectCache,
         group: Option<&CachedAgentGroup>,
         pass: &mut ScalingPass,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         // A list that is newer than an agent and lacks it shows that it is already gone.
         self.requested.retain(|_, version| {
@@ -166,36 +168,32 @@ impl GroupState {
             .filter_map(|name| cache.agents.get(name))
             .collect();
         for agent in agents.into_iter().filter(|agent| !agent.meta.deleting) {
-            match failure(cache, agent, &group.object.spec, now_ms) {
+            match failure(cache, agent, &group.object.spec, now) {
                 Some((reason, message)) if self.failed.insert(agent.name.clone()) => {
                     pass.record(group, (reason, true), message.clone());
-                    self.back_off(reason, message, now_ms);
+                    self.back_off(reason, message, now);
                 }
                 None if is_starting(cache, agent, &group.object.spec) => {
-                    if let Some(at_ms) = deadline_ms(cache, agent, &group.object.spec, now_ms) {
-                        pass.wake_at(at_ms);
+                    if let Some(at) = deadline(cache, agent, &group.object.spec, now) {
+                        pass.wake_at(at);
                     }
                 }
                 Some(_) | None => {}
             }
         }
-        let ends = self
-            .lease_ends_ms
-            .into_iter()
-            .chain([self.backoff_until_ms()]);
-        ends.filter(|at_ms| now_ms < *at_ms)
-            .for_each(|at_ms| pass.wake_at(at_ms));
+        let ends = self.lease_ends_at.into_iter().chain([self.backoff_until()]);
+        ends.filter(|at| now < *at).for_each(|at| pass.wake_at(at));
     }
 
-    fn back_off(&mut self, reason: &str, message: String, now_ms: u64) {
-        if now_ms < self.backoff_until_ms() {
+    fn back_off(&mut self, reason: &str, message: String, now: UnixMillis) {
+        if now < self.backoff_until() {
             return;
         }
         let before = self.backoff.as_ref().map_or(0, |backoff| backoff.failures);
-        let delay_ms = (BACKOFF_MS << before.min(16)).min(BACKOFF_MAX_MS);
+        let delay = (BACKOFF * (1 << before.min(16))).min(BACKOFF_MAX);
         self.backoff = Some(GroupBackoff {
             failures: before.saturating_add(1),
-            until: Some(txn::condition_time(now_ms + delay_ms + 999)),
+            until: Some(txn::condition_time(now + delay + Span::from_ms(999))),
             reason: reason.to_owned(),
             message,
         });
@@ -222,7 +220,7 @@ pub(super) enum GroupBlocker {
     Deleted,
     NoProvisioner,
     LenderUnreachable,
-    Backoff(u64),
+    Backoff(UnixMillis),
     AtMaximum,
 }
 
@@ -251,13 +249,13 @@ impl<'a> GroupView<'a> {
         cache: &'a ObjectCache,
         allocator: &Allocator,
         (name, state): (&'a ObjectName, &'a GroupState),
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         let group = cache
             .agent_groups
             .get(&ObjectKey::new("", name))
             .map(|group| &**group);
-        let leases = state.leases(group, now_ms);
+        let leases = state.leases(group, now);
         let spec = group
             .filter(|group| !group.meta.deleting)
             .map(|group| &group.object.spec);
@@ -265,8 +263,8 @@ impl<'a> GroupView<'a> {
             None => Some(GroupBlocker::NoProvisioner),
             Some(lease) if lease.lender_error.is_some() => Some(GroupBlocker::LenderUnreachable),
             Some(_) if spec.is_none() => Some(GroupBlocker::Deleted),
-            Some(_) => Some(state.backoff_until_ms())
-                .filter(|at_ms| now_ms < *at_ms)
+            Some(_) => Some(state.backoff_until())
+                .filter(|at| now < *at)
                 .map(GroupBlocker::Backoff),
         };
         let has_provider =
@@ -275,16 +273,15 @@ impl<'a> GroupView<'a> {
             _ if agent.meta.deleting || state.deleted.contains(&agent.name) => {
                 MemberStage::Stopping
             }
-            _ if group.is_some_and(|group| {
-                failure(cache, agent, &group.object.spec, now_ms).is_some()
-            }) =>
+            _ if group
+                .is_some_and(|group| failure(cache, agent, &group.object.spec, now).is_some()) =>
             {
                 MemberStage::Failed
             }
             AgentPhase::Registering if !has_provider && agent.provisioning().is_none() => {
                 MemberStage::Failed
             }
-            _ if agent.ends_ms().is_some() => MemberStage::Ending,
+            _ if agent.ends_at().is_some() => MemberStage::Ending,
             AgentPhase::Registering => MemberStage::Starting,
             _ if spec.is_some_and(|spec| is_starting(cache, agent, spec)) => MemberStage::Starting,
             AgentPhase::Ready | AgentPhase::Unreachable => MemberStage::Registered,
@@ -344,17 +341,17 @@ impl<'a> GroupView<'a> {
 
     /// Returns when the group last failed, if other groups should still go first. That lasts until each
     /// could have timed out in turn, or the first would be tried again before the last.
-    pub(super) fn failed_ms(&self, cache: &ObjectCache, now_ms: u64) -> Option<u64> {
+    pub(super) fn failed_at(&self, cache: &ObjectCache, now: UnixMillis) -> Option<UnixMillis> {
         if self.count(MemberStage::Ending) > 0 {
-            return Some(0);
+            return Some(UnixMillis::EPOCH);
         }
         self.state.backoff.as_ref()?;
         let timeouts = cache
             .agent_groups
             .iter()
-            .map(|group| group.object.spec.start_timeout().ms());
-        let memory_ms = timeouts.fold(BACKOFF_MAX_MS, u64::saturating_add);
-        Some(self.state.backoff_until_ms()).filter(|ms| now_ms < ms.saturating_add(memory_ms))
+            .map(|group| group.object.spec.start_timeout());
+        let memory = timeouts.fold(BACKOFF_MAX, Span::saturating_add);
+        Some(self.state.backoff_until()).filter(|until| now < until.saturating_add(memory))
     }
 
     /// Whether its provisioner reports the hosts that have ended.

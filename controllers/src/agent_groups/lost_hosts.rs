@@ -18,8 +18,9 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Taint;
+use manifests::duration::Span;
 use manifests::kinds::agent::UNREACHABLE_TAINT;
-use manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold, unix_ms};
+use manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold};
 use manifests::kinds::{AgentPhase, Scheduler};
 use manifests::lifecycle::UnreachableTimeout;
 use manifests::selector::toleration_seconds;
@@ -28,7 +29,8 @@ use super::ScalingPass;
 use super::group::{GroupView, MemberStage};
 use crate::model::{CachedAgent, CachedTask, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::recovery::silent_after_ms;
+use crate::recovery::silent_after;
+use crate::time::{PausedDeadlines, UnixMillis};
 
 /// What a pass does about unreachable hosts.
 #[derive(Debug, Default)]
@@ -44,24 +46,24 @@ pub(super) struct LostHostPlan {
 pub(super) struct LostHosts<'a> {
     pub(super) cache: &'a ObjectCache,
     pub(super) views: &'a [GroupView<'a>],
-    pub(super) agent_timeout_ms: u64,
-    pub(super) now_ms: u64,
+    pub(super) agent_timeout: Span,
+    pub(super) now: UnixMillis,
 }
 
 /// Returns the hold for a partition, if only the agents of groups have gone silent.
 pub(super) fn hold_for_members(cache: &ObjectCache) -> Option<&RecoveryHold> {
     let recovery = &cache.recovery;
     let hold = recovery.hold.as_ref()?;
-    let since_ms = unix_ms(&hold.since);
+    let since = UnixMillis::from(&hold.since);
     let shows_partition = |agent: &CachedAgent| match agent.phase {
         AgentPhase::Registering => false,
-        AgentPhase::Unreachable => agent.member.is_none() && since_ms <= agent.since_ms,
+        AgentPhase::Unreachable => agent.member.is_none() && since <= agent.since,
         AgentPhase::Ready if recovery.silent_since.contains_key(&*agent.name) => {
             agent.member.is_none()
         }
         // It has returned, and the hold waits for the others.
         AgentPhase::Ready => {
-            hold.ends_at.is_some() && agent.meta.created_ms < since_ms && since_ms < agent.since_ms
+            hold.ends_at.is_some() && agent.meta.created_at < since && since < agent.since
         }
     };
     let is_partition = matches!(
@@ -87,12 +89,12 @@ impl LostHosts<'_> {
                     && !has_data(agent)
             });
             for (agent, _) in lost {
-                if !pass.is_due(self.overdue_ms(view, agent, hold.is_some()), self.now_ms) {
+                if !pass.is_due(self.overdue_at(view, agent, hold.is_some()), self.now) {
                     continue;
                 }
                 let may_stop = hold.is_none_or(|hold| {
-                    let due_ms = self.test_network(view, agent, hold, &mut plan);
-                    pass.is_due(due_ms, self.now_ms)
+                    let due_at = self.test_network(view, agent, hold, &mut plan);
+                    pass.is_due(due_at, self.now)
                 });
                 plan.stopped.extend(may_stop.then(|| agent.name.clone()));
             }
@@ -102,41 +104,44 @@ impl LostHosts<'_> {
 
     /// Returns when the agent is overdue. Without a hold, the rule for lost hosts first replaces the
     /// tasks that have a timeout, at its own rate.
-    fn overdue_ms(&self, view: &GroupView<'_>, agent: &CachedAgent, is_held: bool) -> Option<u64> {
+    fn overdue_at(
+        &self,
+        view: &GroupView<'_>,
+        agent: &CachedAgent,
+        is_held: bool,
+    ) -> Option<UnixMillis> {
         let cache = self.cache;
         let default = if view.checks_hosts() {
             None
         } else {
             UnreachableTimeout::Standard.duration(false)
         };
-        let default_ms = default.map(|span| span.ms());
         let tasks = cache
             .work_on(&agent.name)
             .filter(|task| !task.is_stopping());
-        let tasks = tasks.map(|task| match timeout_ms(cache, task) {
-            Some(own_ms) => is_held.then_some(own_ms),
+        let tasks = tasks.map(|task| match timeout(cache, task) {
+            Some(own) => is_held.then_some(own),
             None if task.waits_for_agent => None,
-            None => default_ms,
+            None => default,
         });
         let reservations = cache
             .reservations
             .iter()
             .filter(|reservation| reservation.is_on(&agent.name));
-        let mut waits = tasks.chain(reservations.map(|_| default_ms));
-        let wait_ms = waits.try_fold(0, |longest, ms| Some(ms?.max(longest)))?;
-        let due_ms = if is_held {
+        let mut waits = tasks.chain(reservations.map(|_| default));
+        let wait = waits.try_fold(Span::ZERO, |longest, next| Some(next?.max(longest)))?;
+        let due_at = if is_held {
             cache
                 .recovery
-                .after_outages_ms(HoldScope::Heartbeats, agent.since_ms, wait_ms)
+                .after_outages(HoldScope::Heartbeats, agent.since, wait)
         } else {
-            let at_ms =
-                cache
-                    .recovery
-                    .deadline_ms(HoldScope::LostHosts, agent.since_ms, wait_ms)?;
-            cache.agent_contact.confirmed_ms(at_ms, self.now_ms)
+            let at = cache
+                .recovery
+                .deadline(HoldScope::LostHosts, agent.since, wait)?;
+            cache.agent_contact.confirmed_at(at, self.now)
         };
         // The agent may be back without a new leader knowing yet, or may return with the provisioner.
-        Some(due_ms.max(view.state.provided_since_ms + silent_after_ms(self.agent_timeout_ms)))
+        Some(due_at.max(view.state.provided_since + silent_after(self.agent_timeout)))
     }
 
     /// Applies the table above to an overdue agent. Returns when it may be stopped.
@@ -146,26 +151,26 @@ impl LostHosts<'_> {
         lost: &CachedAgent,
         hold: &RecoveryHold,
         plan: &mut LostHostPlan,
-    ) -> Option<u64> {
-        let quiet_ms = unix_ms(&hold.changed_at).max(own.state.provided_since_ms);
+    ) -> Option<UnixMillis> {
+        let quiet_at = UnixMillis::from(&hold.changed_at).max(own.state.provided_since);
         let usable = self.views.iter().filter(|view| {
             let is_local = view.group.is_some_and(|group| !group.object.spec.borrowed);
             is_local && (view.name == own.name || !own.checks_hosts())
         });
-        let silent_ms = lost.since_ms.saturating_sub(self.agent_timeout_ms);
+        let silent = lost.since.saturating_sub(self.agent_timeout);
         let is_stopping = !plan.stopped.is_empty() || own.count(MemberStage::Stopping) > 0;
         let newer = usable.clone().flat_map(|view| {
             let members = view.members.iter().filter(|(agent, stage)| {
                 *stage == MemberStage::Registered
                     && agent.is_ready()
-                    && silent_ms < agent.meta.created_ms
+                    && silent < agent.meta.created_at
             });
-            members.map(|(agent, _)| (view.name != own.name, agent.since_ms, &agent.name))
+            members.map(|(agent, _)| (view.name != own.name, agent.since, &agent.name))
         });
-        if let Some((is_other_group, since_ms, name)) = newer.min() {
+        if let Some((is_other_group, since, name)) = newer.min() {
             plan.kept.insert(name.clone());
             return (!is_other_group || !is_stopping)
-                .then_some(quiet_ms.max(since_ms) + self.agent_timeout_ms);
+                .then_some(quiet_at.max(since) + self.agent_timeout);
         }
         let is_starting = usable
             .clone()
@@ -174,34 +179,31 @@ impl LostHosts<'_> {
             return None;
         }
         let growing = usable.filter(|view| view.headroom() > 0);
-        let growing = growing.min_by_key(|view| {
-            (
-                view.failed_ms(self.cache, self.now_ms),
-                view.name != own.name,
-            )
-        });
+        let growing = growing
+            .min_by_key(|view| (view.failed_at(self.cache, self.now), view.name != own.name));
         if let Some(view) = growing {
             plan.growing = Some(view.name.clone());
             return None;
         }
         (own.state.size() >= own.bounds.1 && !own.checks_hosts())
-            .then_some(quiet_ms + self.agent_timeout_ms)
+            .then_some(quiet_at + self.agent_timeout)
     }
 }
 
 /// Returns after how long the rule for lost hosts replaces the task, if it does.
-fn timeout_ms(cache: &ObjectCache, task: &CachedTask) -> Option<u64> {
+fn timeout(cache: &ObjectCache, task: &CachedTask) -> Option<Span> {
     if task.pod.is_some() {
         let taint = Taint {
             key: UNREACHABLE_TAINT.to_owned(),
             effect: "NoExecute".to_owned(),
             ..Taint::default()
         };
-        return Some(
-            toleration_seconds(&cache.tolerations_of(task), &taint)?.saturating_mul(1_000),
-        );
+        return Some(Span::from_secs(toleration_seconds(
+            &cache.tolerations_of(task),
+            &taint,
+        )?));
     }
     let framework = cache.frameworks.get(&task.framework);
     let is_external = framework.is_some_and(|framework| framework.scheduler == Scheduler::External);
-    Some(task.unreachable_timeout.duration(is_external)?.ms())
+    task.unreachable_timeout.duration(is_external)
 }

@@ -125,10 +125,10 @@ fn describe(view: &GroupView<'_>, added: usize, effect: GroupEffect) -> String {
         (GroupEffect::Blocked, GroupBlocker::LenderUnreachable) => {
             format!("the lender of group {name} is unreachable")
         }
-        (GroupEffect::Blocked, GroupBlocker::Backoff(until_ms)) => {
+        (GroupEffect::Blocked, GroupBlocker::Backoff(until)) => {
             format!(
                 "group {name} has lost a host or failed to start one, and tries again at {}",
-                txn::format_time(until_ms)
+                txn::format_time(until)
             )
         }
     }

@@ -27,6 +27,7 @@ use crate::object_cache::ObjectCache;
 use crate::placement::TopologyDomain;
 use crate::preempt::Preemptor;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::time::UnixMillis;
 
 /// Maximum number of units in a plan. The rest are planned once those have started.
 const UNITS_MAX: usize = 50_000;
@@ -101,7 +102,7 @@ pub(super) struct CapacityPlanner<'a> {
     cache: &'a ObjectCache,
     allocator: &'a Allocator,
     views: &'a [GroupView<'a>],
-    now_ms: u64,
+    now: UnixMillis,
     /// A new agent of each group, in order of preference.
     templates: Vec<(usize, PlanSlot<'a>)>,
     slots: Vec<PlanSlot<'a>>,
@@ -122,7 +123,7 @@ impl<'a> CapacityPlanner<'a> {
         cache: &'a ObjectCache,
         allocator: &'a Allocator,
         views: &'a [GroupView<'a>],
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         let groups = views
             .iter()
@@ -139,7 +140,7 @@ impl<'a> CapacityPlanner<'a> {
                 let size = slot.account.total();
                 (
                     (
-                        views[at].failed_ms(cache, now_ms),
+                        views[at].failed_at(cache, now),
                         spec.borrowed,
                         Reverse(spec.priority),
                         has_gpus(size),
@@ -170,7 +171,7 @@ impl<'a> CapacityPlanner<'a> {
             cache,
             allocator,
             views,
-            now_ms,
+            now,
         }
     }
 
@@ -243,7 +244,7 @@ impl<'a> CapacityPlanner<'a> {
         // An ending agent takes nothing, but its tasks leave their domains.
         let open = cache.agents.iter().filter(|agent| {
             ledger.account(&agent.name).is_open() && !starting.contains(&agent.name)
-                || agent.ends_ms().is_some() && stopping.contains_key(&agent.name)
+                || agent.ends_at().is_some() && stopping.contains_key(&agent.name)
         });
         let mut open: Vec<&CachedAgent> = open.map(|agent| &**agent).collect();
         open.sort_by_key(|agent| (agent.is_borrowed(), agent.member.is_some()));

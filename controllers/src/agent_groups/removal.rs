@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 
 use manifests::kinds::recovery::HoldScope;
@@ -18,10 +19,11 @@ use crate::allocator::Allocator;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef, sum_scalars};
 use crate::object_cache::{ObjectCache, object_ref};
+use crate::time::{PausedDeadlines, UnixMillis};
 use crate::txn;
 
 /// How long frameworks have to respond to the offers of a new agent, whatever its group's idle time.
-const FIRST_OFFER_MS: u64 = 30_000;
+const FIRST_OFFER_WAIT: Span = Span::from_secs(30);
 
 /// Why an agent leaves its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,22 +98,25 @@ pub(super) struct RemovalPass<'a, 'p> {
     cache: &'a ObjectCache,
     allocator: &'p Allocator,
     needed: &'p BTreeSet<ObjectName>,
-    idle_since_ms: &'p mut BTreeMap<ObjectName, u64>,
+    idle_since: &'p mut BTreeMap<ObjectName, UnixMillis>,
     /// The agents with a local Volume.
     with_volumes: BTreeSet<&'p str>,
     /// The agents with an attachment or a pending binding.
     occupied: BTreeSet<&'p str>,
     /// The resources of the agents that are chosen so far, and are open.
     removed: Resources,
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
     pub(super) fn new(
         cache: &'a ObjectCache,
         allocator: &'p Allocator,
-        (needed, idle_since_ms): (&'p BTreeSet<ObjectName>, &'p mut BTreeMap<ObjectName, u64>),
-        now_ms: u64,
+        (needed, idle_since): (
+            &'p BTreeSet<ObjectName>,
+            &'p mut BTreeMap<ObjectName, UnixMillis>,
+        ),
+        now: UnixMillis,
     ) -> Self {
         // The agent of a CSI Volume only calls the plugin, and another can do that.
         let volumes = cache
@@ -131,8 +136,8 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
             cache,
             allocator,
             needed,
-            idle_since_ms,
-            now_ms,
+            idle_since,
+            now,
         }
     }
 
@@ -209,7 +214,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         let staying = staying.map(|(agent, _)| {
             let mut holds = self.allocator.ledger().account(&agent.name).holds().keys();
             let may_go = !self.has_data(agent) && holds.all(|key| key.namespace.is_empty());
-            (may_go, agent.meta.created_ms, &agent.name)
+            (may_go, agent.meta.created_at, &agent.name)
         });
         let staying: BTreeSet<_> = staying.collect();
         let spare = staying
@@ -222,7 +227,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
     /// Whether the agent has a local volume. After a restore, it may have one until it has reported.
     pub(super) fn has_data(&self, agent: &CachedAgent) -> bool {
         let recovery = &self.cache.recovery;
-        recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_ms)
+        recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_at.ms())
             || agent.member.as_ref().is_some_and(|host| host.is_held)
             || self.with_volumes.contains(&*agent.name)
     }
@@ -252,32 +257,32 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         pass: &mut ScalingPass,
     ) -> bool {
         if has_work || self.needed.contains(&agent.name) {
-            self.idle_since_ms.remove(&agent.name);
+            self.idle_since.remove(&agent.name);
             return false;
         }
-        let since_ms = *self
-            .idle_since_ms
+        let since = *self
+            .idle_since
             .entry(agent.name.clone())
-            .or_insert(self.now_ms);
-        let idle_ms = view
+            .or_insert(self.now);
+        let idle = view
             .group
-            .map_or(0, |group| group.object.spec.idle_after().ms());
+            .map_or(Span::ZERO, |group| group.object.spec.idle_after());
         let is_offered = self
             .allocator
             .offers()
             .on_agent(&agent.name)
             .next()
             .is_some();
-        let offered_ms = if is_offered {
-            agent.since_ms + FIRST_OFFER_MS
+        let offered_at = if is_offered {
+            agent.since + FIRST_OFFER_WAIT
         } else {
-            0
+            UnixMillis::EPOCH
         };
         let recovery = &self.cache.recovery;
-        let Some(due_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, idle_ms) else {
+        let Some(due_at) = recovery.deadline(HoldScope::Cluster, since, idle) else {
             return false;
         };
-        pass.is_due(Some(due_ms.max(offered_ms)), self.now_ms)
+        pass.is_due(Some(due_at.max(offered_at)), self.now)
     }
 
     /// Whether the other agents cover all guarantees, and have free what is not lent. If so, the agent

@@ -11,6 +11,7 @@ use crate::ledger::{AgentAccount, ChargeOwner, Ledger, ResourceSource};
 use crate::model::{CachedAgent, CachedTask};
 use crate::object_cache::ObjectCache;
 use crate::placement::{ColocatedRequest, PlacementObstacle, PlacementRequest, check_capacity};
+use crate::time::UnixMillis;
 
 /// Where a slot comes from. A group is given by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +96,9 @@ impl<'a> PlanSlot<'a> {
         cache: &ObjectCache,
         (member, request): (&ColocatedRequest<'_>, &PlacementRequest<'_>),
         sharing: Sharing,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Result<ResourceSource, PlacementObstacle> {
-        let source = check_capacity(cache, &self.agent, &self.account, request, now_ms)?;
+        let source = check_capacity(cache, &self.agent, &self.account, request, now)?;
         let conflicts = |other: &Arc<CachedTask>| {
             let mut own = member.tasks.iter();
             own.any(|task| sharing == Sharing::OnePerAgent && task.framework == other.framework)

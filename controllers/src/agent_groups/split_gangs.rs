@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::GroupPlacement;
 use manifests::kinds::recovery::HoldScope;
 use manifests::lifecycle::TaskState;
@@ -21,10 +22,11 @@ use crate::object_cache::{ObjectCache, sort_pod_group};
 use crate::placement::TopologyDomain;
 use crate::preempt::Preemptor;
 use crate::queue::{QueuePosition, SchedulingQueue};
+use crate::time::UnixMillis;
 
 /// How long a member waits in its domain before its gang may move. That covers the backoff after a
 /// host has ended, and the first attempts to start another.
-const MOVE_AFTER_MS: u64 = 60_000;
+const MOVE_AFTER: Span = Span::from_mins(1);
 
 /// A gang that may move.
 #[derive(Debug)]
@@ -40,7 +42,7 @@ pub(super) struct SplitGang {
 
 /// Since when this leader has seen each gang split.
 #[derive(Debug, Default)]
-pub(super) struct SplitGangs(BTreeMap<ObjectKey, u64>);
+pub(super) struct SplitGangs(BTreeMap<ObjectKey, UnixMillis>);
 
 impl SplitGangs {
     pub(super) fn is_empty(&self) -> bool {
@@ -53,7 +55,7 @@ impl SplitGangs {
         cache: &ObjectCache,
         (queue, preemptor): (&SchedulingQueue, &Preemptor),
         pass: &mut ScalingPass,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<SplitGang> {
         let firsts = queue
             .classes()
@@ -67,11 +69,11 @@ impl SplitGangs {
         let is_held = cache.recovery.held_by(HoldScope::Cluster).is_some();
         let mut due = Vec::new();
         for (key, domain) in confined {
-            let since_ms = self.0.entry(key.clone()).or_insert(now_ms);
+            let since = self.0.entry(key.clone()).or_insert(now);
             if is_held {
-                *since_ms = now_ms;
+                *since = now;
             }
-            if pass.is_due(Some(*since_ms + MOVE_AFTER_MS), now_ms) {
+            if pass.is_due(Some(*since + MOVE_AFTER), now) {
                 due.extend(SplitGang::new(cache, queue, key, domain));
             }
         }
@@ -94,7 +96,7 @@ impl SplitGangs {
         cache: &ObjectCache,
         gang: &SplitGang,
         pass: &mut ScalingPass,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         // Another gang of this pass may have used the budget.
         let mut budgets = DisruptionBudgets::from_cache(cache);
@@ -113,15 +115,15 @@ impl SplitGangs {
         let mut operations = Vec::new();
         for task in &gang.running {
             budgets.record_eviction(task);
-            operations.extend(evict(task, cause, &message, now_ms));
+            operations.extend(evict(task, cause, &message, now));
             let record = EventRecord::for_task(task, cause.as_str(), message.clone());
             pass.records.push(record);
         }
         let tag = WriteTag::Evict(first.key.clone());
         pass.writes.push(QueuedWrite::background(tag, operations));
         // If the write is rejected, the gang waits again.
-        self.0.insert(gang.key.clone(), now_ms);
-        pass.wake_at(now_ms + MOVE_AFTER_MS);
+        self.0.insert(gang.key.clone(), now);
+        pass.wake_at(now + MOVE_AFTER);
     }
 }
 
@@ -194,5 +196,5 @@ fn may_move(cache: &ObjectCache, task: &CachedTask) -> bool {
     (task.restarts || task.workload().is_some() || is_retried)
         && task.state != TaskState::Unreachable
         && !task.is_stopping()
-        && agent.is_some_and(|agent| agent.ends_ms().is_none())
+        && agent.is_some_and(|agent| agent.ends_at().is_none())
 }

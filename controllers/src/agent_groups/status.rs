@@ -13,6 +13,7 @@ use super::plan::GroupOutcome;
 use super::template::ARCHITECTURE_LABEL;
 use crate::model::ObjectName;
 use crate::object_cache::object_ref;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The stages that `status.stopping` counts.
@@ -30,7 +31,7 @@ pub(super) fn group_write(
     view: &GroupView<'_>,
     (outcome, mismatched): (&GroupOutcome, Option<&ObjectName>),
     added: usize,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<TransactionOperation> {
     let group = view.group?;
     let about = object_ref(group);
@@ -50,7 +51,7 @@ pub(super) fn group_write(
         standby: None,
         ..group.object.status.clone().unwrap_or_default()
     };
-    let wanted = status(view, &stored, (outcome, added), mismatched, now_ms);
+    let wanted = status(view, &stored, (outcome, added), mismatched, now);
     let body =
         || json!({ "metadata": { "uid": meta.uid }, "status": txn::merge_patch(&stored, &wanted) });
     (wanted != stored).then(|| txn::patch_object_status(&about, body()))
@@ -61,7 +62,7 @@ fn status(
     stored: &AgentGroupStatus,
     (outcome, added): (&GroupOutcome, usize),
     mismatched: Option<&ObjectName>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> AgentGroupStatus {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let ready = view
@@ -110,7 +111,7 @@ fn status(
             status: if is_true { "True" } else { "False" }.to_owned(),
             reason: Some(reason),
             message: Some(message),
-            last_transition_time: Some(txn::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now)),
         };
         condition::set(&mut status.conditions, wanted);
     }
@@ -120,7 +121,7 @@ fn status(
 fn architecture<'a>(view: &GroupView<'a>) -> Option<&'a String> {
     let known = view.members.iter().filter_map(|(agent, _)| {
         Some((
-            agent.meta.created_ms,
+            agent.meta.created_at,
             agent.attributes.get(ARCHITECTURE_LABEL)?,
         ))
     });

@@ -7,6 +7,7 @@ use super::group::CachedAgentGroup;
 use crate::model::{Cacheable, CachedAgent, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::soft_holds::daemon_requests;
+use crate::time::UnixMillis;
 
 /// The label that an agent derives from its host.
 pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
@@ -31,7 +32,7 @@ pub(super) fn new_agent(cache: &ObjectCache, group: &CachedAgentGroup) -> Cached
         group,
         &CachedAgent::parse(
             group.object.new_agent(&format!("{}-new", group.key.name)),
-            0,
+            UnixMillis::EPOCH,
         ),
     )
 }

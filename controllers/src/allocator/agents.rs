@@ -39,7 +39,7 @@ impl AgentAvailability {
         let usable = cache.agents.get(name).filter(|agent| {
             let is_healthy = agent.is_ready() && !agent.has_disk_pressure();
             let is_leaving =
-                agent.meta.deleting || self.retiring.contains(name) || agent.ends_ms().is_some();
+                agent.meta.deleting || self.retiring.contains(name) || agent.ends_at().is_some();
             is_healthy && !is_leaving && !has_inherited_offers
         });
 

@@ -5,38 +5,41 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use manifests::duration::Span;
+
 use crate::model::ObjectName;
+use crate::time::UnixMillis;
 
 /// An agent is *contended* for this long after built-in tasks have displaced its offers twice within it.
-const CONTENDED_MS: u64 = 30_000;
+const CONTENDED_FOR: Span = Span::from_secs(30);
 
 /// The recent displacements of offers.
 #[derive(Debug, Default)]
 pub(super) struct AgentContention {
     /// When each recent displacement of offers stops counting, and its agent; oldest first.
-    displacements: VecDeque<(u64, ObjectName)>,
+    displacements: VecDeque<(UnixMillis, ObjectName)>,
     /// For each of those agents, the end of its last one, and whether it is contended.
-    displaced_on: BTreeMap<ObjectName, (u64, bool)>,
+    displaced_on: BTreeMap<ObjectName, (UnixMillis, bool)>,
 }
 
 impl AgentContention {
     /// Records that a built-in task has displaced offers on the agent.
-    pub(super) fn record_displacement(&mut self, agent: &ObjectName, now_ms: u64) {
-        let until_ms = now_ms + CONTENDED_MS;
+    pub(super) fn record_displacement(&mut self, agent: &ObjectName, now: UnixMillis) {
+        let until = now + CONTENDED_FOR;
         let is_repeated = self.displaced_on.contains_key(agent);
         self.displaced_on
-            .insert(agent.clone(), (until_ms, is_repeated));
-        self.displacements.push_back((until_ms, agent.clone()));
+            .insert(agent.clone(), (until, is_repeated));
+        self.displacements.push_back((until, agent.clone()));
     }
 
     /// Keeps an agent contended while built-in tasks arrive on it. They would displace a whole offer again.
-    pub(super) fn record_binding(&mut self, agent: &ObjectName, now_ms: u64) {
+    pub(super) fn record_binding(&mut self, agent: &ObjectName, now: UnixMillis) {
         // Renew only after half of the period, so that a burst of bindings adds one entry to the
         // queue.
-        if let Some((until_ms, true)) = self.displaced_on.get(agent)
-            && *until_ms < now_ms + CONTENDED_MS / 2
+        if let Some((until, true)) = self.displaced_on.get(agent)
+            && *until < now + CONTENDED_FOR / 2
         {
-            self.record_displacement(agent, now_ms);
+            self.record_displacement(agent, now);
         }
     }
 
@@ -48,18 +51,15 @@ impl AgentContention {
     }
 
     /// Returns the agents that are no longer contended.
-    pub(super) fn expire(&mut self, now_ms: u64) -> Vec<ObjectName> {
+    pub(super) fn expire(&mut self, now: UnixMillis) -> Vec<ObjectName> {
         let mut ended = Vec::new();
-        while let Some((_, agent)) = self
-            .displacements
-            .pop_front_if(|(until_ms, _)| *until_ms <= now_ms)
-        {
+        while let Some((_, agent)) = self.displacements.pop_front_if(|(until, _)| *until <= now) {
             // A later displacement may have extended the agent's period. That one has its own
             // entry.
             if self
                 .displaced_on
                 .get(&agent)
-                .is_some_and(|(until_ms, _)| *until_ms <= now_ms)
+                .is_some_and(|(until, _)| *until <= now)
             {
                 if self.is_contended(&agent) {
                     ended.push(agent.clone());
@@ -71,7 +71,7 @@ impl AgentContention {
     }
 
     /// Returns when the oldest displacement stops counting.
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        self.displacements.front().map(|(until_ms, _)| *until_ms)
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
+        self.displacements.front().map(|(until, _)| *until)
     }
 }

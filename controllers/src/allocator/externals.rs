@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 
 use self::dropped::DroppedLaunch;
@@ -19,11 +20,12 @@ use crate::fairness::Shares;
 use crate::ledger::{ChargeTarget, Ledger, ResourceSource};
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 
 /// Backoff for a framework whose offers the server rejects, for example because its namespace is
 /// terminating.
-const BACKOFF_MS: u64 = 250;
+const BACKOFF: Span = Span::from_ms(250);
 
 /// After a round that made no offers, external frameworks are skipped for a backoff period: 1 ms
 /// per this many frameworks. The backoff is needed because there may be thousands of frameworks,
@@ -64,7 +66,7 @@ pub(super) struct ExternalFrameworks {
     /// Those that opted in to shared offers.
     sharers: BTreeSet<ObjectKey>,
     /// Those whose offers the server rejected, and when their backoff ends.
-    rejected_until: BTreeMap<ObjectKey, u64>,
+    rejected_until: BTreeMap<ObjectKey, UnixMillis>,
     /// Agents that may have resources worth offering.
     offerable: BTreeSet<ObjectName>,
     /// The ledger stamp up to which `offerable` is current.
@@ -78,9 +80,9 @@ pub(super) struct ExternalFrameworks {
     /// For each (framework, pool) pair, the agent at which its next search starts.
     next_agent: BTreeMap<(ObjectKey, ObjectName), Bound<ObjectName>>,
     /// What was dropped last for each framework, and until when it counts.
-    refused: BTreeMap<ObjectKey, (DroppedLaunch, u64)>,
+    refused: BTreeMap<ObjectKey, (DroppedLaunch, UnixMillis)>,
     /// External frameworks are skipped until this time.
-    backoff_until_ms: Option<u64>,
+    backoff_until: Option<UnixMillis>,
 }
 
 impl ExternalFrameworks {
@@ -111,19 +113,16 @@ impl ExternalFrameworks {
         cache: &ObjectCache,
         accounts: &mut Accounts,
         demands: &Demands,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
         if self.frameworks.is_empty() {
             return false;
         }
         self.refresh(cache, &accounts.ledger);
-        if self
-            .backoff_until_ms
-            .is_some_and(|until_ms| until_ms > now_ms)
-        {
+        if self.backoff_until.is_some_and(|until| until > now) {
             return false;
         }
-        self.backoff_until_ms = None;
+        self.backoff_until = None;
 
         if self.offerable.is_empty() {
             return false;
@@ -240,18 +239,18 @@ impl ExternalFrameworks {
     }
 
     /// Skips all external frameworks for a while, after a round that had nothing for them.
-    pub(super) fn back_off(&mut self, now_ms: u64) {
-        let backoff_ms =
-            u64::try_from(self.frameworks.len() / FRAMEWORKS_PER_MS).unwrap_or(u64::MAX);
-        if backoff_ms > 0 {
-            self.backoff_until_ms = Some(now_ms.saturating_add(backoff_ms));
+    pub(super) fn back_off(&mut self, now: UnixMillis) {
+        let backoff = Span::from_ms(
+            u64::try_from(self.frameworks.len() / FRAMEWORKS_PER_MS).unwrap_or(u64::MAX),
+        );
+        if backoff > Span::ZERO {
+            self.backoff_until = Some(now.saturating_add(backoff));
         }
     }
 
     /// Skips the framework for a while, because the server would probably reject its next offer too.
-    pub(super) fn on_offer_rejected(&mut self, framework: &ObjectKey, now_ms: u64) {
-        self.rejected_until
-            .insert(framework.clone(), now_ms + BACKOFF_MS);
+    pub(super) fn on_offer_rejected(&mut self, framework: &ObjectKey, now: UnixMillis) {
+        self.rejected_until.insert(framework.clone(), now + BACKOFF);
     }
 
     /// False if the framework is terminating, or in backoff after a rejected offer.
@@ -261,24 +260,22 @@ impl ExternalFrameworks {
 
     /// Ends the backoffs and refusals that are due. Returns true if that needs a round although nothing
     /// was freed.
-    pub(super) fn expire(&mut self, accounts: &mut Accounts, now_ms: u64) -> bool {
+    pub(super) fn expire(&mut self, accounts: &mut Accounts, now: UnixMillis) -> bool {
         let rejected_count = self.rejected_until.len();
-        self.rejected_until.retain(|_, until_ms| *until_ms > now_ms);
+        self.rejected_until.retain(|_, until| *until > now);
         if self.rejected_until.len() < rejected_count {
             self.revive_all();
             accounts.mark_freed();
         }
 
-        let has_backoff_ended = self
-            .backoff_until_ms
-            .is_some_and(|until_ms| until_ms <= now_ms);
+        let has_backoff_ended = self.backoff_until.is_some_and(|until| until <= now);
         if has_backoff_ended {
-            self.backoff_until_ms = None;
+            self.backoff_until = None;
         }
 
         let ended_refusals: Vec<_> = self
             .refused
-            .extract_if(.., |_, (_, until_ms)| *until_ms <= now_ms)
+            .extract_if(.., |_, (_, until)| *until <= now)
             .collect();
         for (framework, _) in &ended_refusals {
             self.revive(framework);
@@ -287,10 +284,10 @@ impl ExternalFrameworks {
     }
 
     /// Returns when the next backoff or refusal expires.
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        let refused = self.refused.values().map(|(_, until_ms)| *until_ms);
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
+        let refused = self.refused.values().map(|(_, until)| *until);
         let rejected = self.rejected_until.values().copied();
-        refused.chain(rejected).chain(self.backoff_until_ms).min()
+        refused.chain(rejected).chain(self.backoff_until).min()
     }
 
     /// Adds the agents that have freed capacity to `offerable`.
@@ -325,13 +322,13 @@ impl ExternalFrameworks {
         for client in own.cloned().collect::<Vec<_>>() {
             self.exhausted_at.remove(&client);
         }
-        self.backoff_until_ms = None;
+        self.backoff_until = None;
     }
 
     /// Makes all frameworks eligible for all agents again.
     pub(super) fn revive_all(&mut self) {
         self.exhausted_at.clear();
-        self.backoff_until_ms = None;
+        self.backoff_until = None;
     }
 
     /// Makes the capped frameworks eligible again, after limits, guarantees or demands changed.

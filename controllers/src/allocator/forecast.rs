@@ -8,12 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use manifests::duration::Span;
+
 use super::Allocator;
 use crate::ledger::ChargeOwner;
 use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::queue::{QueueFront, SchedulingQueue};
 use crate::soft_holds::StartEstimate;
+use crate::time::UnixMillis;
 
 /// The number of tasks and agents that one call examines, besides the rest of its last round.
 const STEP_WORK_MAX: usize = 4_000;
@@ -26,14 +29,14 @@ const WORK_MAX: usize = 400_000;
 const COARSE_STEP_DIVISOR: u64 = 25;
 
 /// How far a forecast looks ahead. A task may declare a duration that would overflow the clock.
-const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
+const HORIZON: Span = Span::from_hours(366 * 24);
 
 /// The forecast for one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlannedStart {
     pub agent: ObjectName,
-    pub start_ms: u64,
-    pub end_ms: Option<u64>,
+    pub start: UnixMillis,
+    pub end: Option<UnixMillis>,
 }
 
 /// What the copy of the allocator records instead of writing it.
@@ -61,10 +64,10 @@ pub(crate) struct StartForecast {
     allocator: Allocator,
     front: QueueFront,
     /// By time, and then in the order in which they were added.
-    events: BTreeMap<(u64, usize), ForecastEvent>,
+    events: BTreeMap<(UnixMillis, usize), ForecastEvent>,
     event_count: usize,
     /// The real time at which the state was copied.
-    pub began_ms: u64,
+    pub began_at: UnixMillis,
     work: usize,
     /// The result so far.
     pub starts: BTreeMap<ObjectKey, PlannedStart>,
@@ -76,22 +79,22 @@ impl StartForecast {
         allocator: &Allocator,
         cache: &ObjectCache,
         queue: &SchedulingQueue,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<Self> {
-        let events = known_events(cache, now_ms);
+        let events = known_events(cache, now);
         if events.is_empty() {
             return None;
         }
         let mut forecast = Self {
             allocator: copy_for_forecast(allocator),
-            front: QueueFront::of(queue, cache, allocator.shares(), now_ms),
+            front: QueueFront::of(queue, cache, allocator.shares(), now),
             event_count: events.len(),
             events,
-            began_ms: now_ms,
+            began_at: now,
             work: 0,
             starts: BTreeMap::new(),
         };
-        forecast.allocator.set_time(now_ms);
+        forecast.allocator.set_time(now);
         for (task, _) in allocator.pending_bindings.iter() {
             forecast.start_run(cache, task);
         }
@@ -99,28 +102,28 @@ impl StartForecast {
     }
 
     /// Returns the time of the next change that it counts on.
-    pub(crate) fn next_event_ms(&self) -> Option<u64> {
-        self.events.keys().next().map(|(at_ms, _)| *at_ms)
+    pub(crate) fn next_event(&self) -> Option<UnixMillis> {
+        self.events.keys().next().map(|(at, _)| *at)
     }
 
     /// Does a bounded part of the work. Returns whether the forecast is complete.
     pub(crate) fn resume(&mut self, cache: &ObjectCache) -> bool {
         let pause_at = self.work + STEP_WORK_MAX;
         while self.work < pause_at {
-            let now_ms = self.allocator.now_ms;
+            let now = self.allocator.now;
             self.work += 1;
             if let Some(due) = self
                 .events
                 .first_entry()
-                .filter(|event| event.key().0 <= now_ms)
+                .filter(|event| event.key().0 <= now)
             {
                 let event = due.remove();
                 self.apply_event(cache, &event);
                 continue;
             }
             let has_placed = self.run_round(cache);
-            match self.next_round_ms(has_placed) {
-                Some(next_ms) if !self.front.is_exhausted() => self.allocator.set_time(next_ms),
+            match self.next_round(has_placed) {
+                Some(next_at) if !self.front.is_exhausted() => self.allocator.set_time(next_at),
                 Some(_) | None => return true,
             }
         }
@@ -129,18 +132,18 @@ impl StartForecast {
 
     /// Returns whether the round has placed anything.
     fn run_round(&mut self, cache: &ObjectCache) -> bool {
-        let now_ms = self.allocator.now_ms;
-        self.front.queue.unpark_due(cache, now_ms);
+        let now = self.allocator.now;
+        self.front.queue.unpark_due(cache, now);
         self.allocator.holds.starvation_mut().work = 0;
         self.allocator
-            .run_round(cache, &mut self.front.queue, &[], now_ms);
+            .run_round(cache, &mut self.front.queue, &[], now);
         self.work += self.front.task_count() + self.allocator.starvation().work;
         let placed = std::mem::take(&mut self.forecast_record().placed);
         for task in &placed {
             let planned = self.start_run(cache, &task.key);
             // A task that fits at once must be waiting for something that the copy lacks, such as its
             // scheduler. It takes its capacity, but no start is predicted for it.
-            if now_ms > self.began_ms
+            if now > self.began_at
                 && let Some(start) = planned
             {
                 self.starts.insert(task.key.clone(), start);
@@ -151,20 +154,24 @@ impl StartForecast {
 
     /// Returns the virtual time of the next round, or `None` if nothing more happens within the
     /// horizon.
-    fn next_round_ms(&self, has_placed: bool) -> Option<u64> {
-        let now_ms = self.allocator.now_ms;
+    fn next_round(&self, has_placed: bool) -> Option<UnixMillis> {
+        let now = self.allocator.now;
         // In the cluster, too, a round follows when the bindings are confirmed.
         if has_placed {
-            return Some(now_ms);
+            return Some(now);
         }
-        let plan_ms = self.allocator.starvation().next_ms().unwrap_or(u64::MAX);
-        let step_ms = if self.work > WORK_MAX / 2 {
-            (now_ms - self.began_ms) / COARSE_STEP_DIVISOR
+        let plan_at = self
+            .allocator
+            .starvation()
+            .next_wake()
+            .unwrap_or(UnixMillis::NEVER);
+        let step = if self.work > WORK_MAX / 2 {
+            (now - self.began_at) / COARSE_STEP_DIVISOR
         } else {
-            0
+            Span::ZERO
         };
-        let next_ms = self.next_event_ms()?.min(plan_ms).max(now_ms + step_ms);
-        (next_ms - self.began_ms <= HORIZON_MS).then_some(next_ms)
+        let next_at = self.next_event()?.min(plan_at).max(now + step);
+        (next_at - self.began_at <= HORIZON).then_some(next_at)
     }
 
     fn forecast_record(&mut self) -> &mut ForecastRecord {
@@ -219,48 +226,51 @@ impl StartForecast {
 
     /// Schedules the end of a task that has a pending binding.
     fn start_run(&mut self, cache: &ObjectCache, task: &ObjectKey) -> Option<PlannedStart> {
-        let start_ms = self.allocator.now_ms;
+        let start = self.allocator.now;
         self.forecast_record().superseded.insert(task.clone());
         let binding = self.allocator.pending_bindings.get(task)?;
-        let end_ms = binding.expected_run(cache, task, start_ms)?.end.known_ms();
-        if let Some(end_ms) = end_ms {
+        let end = binding.expected_run(cache, task, start)?.end.known_at();
+        if let Some(end) = end {
             let event = ForecastEvent::BindingEnds(task.clone());
-            self.events.insert((end_ms, self.event_count), event);
+            self.events.insert((end, self.event_count), event);
             self.event_count += 1;
         }
         Some(PlannedStart {
             agent: binding.target.agent.clone(),
-            start_ms,
-            end_ms,
+            start,
+            end,
         })
     }
 }
 
 /// Returns the known ends of running tasks, and the starts and ends of reservations.
-fn known_events(cache: &ObjectCache, now_ms: u64) -> BTreeMap<(u64, usize), ForecastEvent> {
+fn known_events(
+    cache: &ObjectCache,
+    now: UnixMillis,
+) -> BTreeMap<(UnixMillis, usize), ForecastEvent> {
     let running = cache.tasks.iter().filter(|task| task.is_active());
     let ends = running.filter_map(|task| {
-        let end_ms = StartEstimate::of(task, now_ms).known_ms()?;
-        Some((end_ms, ForecastEvent::TaskEnds(Arc::clone(task))))
+        let end = StartEstimate::of(task, now).known_at()?;
+        Some((end, ForecastEvent::TaskEnds(Arc::clone(task))))
     });
     let reservations = cache.reservations.iter().flat_map(|reservation| {
-        let start_ms = reservation
+        let start = reservation
             .booked_agents()
             .next()
-            .and(reservation.starts_ms);
-        let start = start_ms.map(|ms| {
+            .and(reservation.starts_at);
+        let start = start.map(|at| {
             (
-                ms,
+                at,
                 ForecastEvent::ReservationStarts(Arc::clone(reservation)),
             )
         });
         let end = reservation
-            .expires_ms
-            .map(|ms| (ms, ForecastEvent::ReservationEnds(Arc::clone(reservation))));
+            .expires_at
+            .map(|at| (at, ForecastEvent::ReservationEnds(Arc::clone(reservation))));
         start.into_iter().chain(end)
     });
     let all = ends.chain(reservations).enumerate();
-    all.map(|(index, (at_ms, event))| ((at_ms, index), event))
+    all.map(|(index, (at, event))| ((at, index), event))
         .collect()
 }
 

@@ -12,6 +12,7 @@ use crate::model::{CachedAgent, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 use crate::soft_holds::{DaemonHolds, ExpectedRuns, GuaranteeHolds, StarvationHolds};
+use crate::time::UnixMillis;
 
 /// The free capacity that is kept for guarantees, for the daemons of new hosts and for starved units.
 #[derive(Debug, Default)]
@@ -40,16 +41,16 @@ impl SoftHolds {
     }
 
     /// Returns when a hold must next be updated.
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        [self.daemons.next_ms(), self.starvation.next_ms()]
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
+        [self.daemons.next_wake(), self.starvation.next_wake()]
             .into_iter()
             .flatten()
             .min()
     }
 
     /// Notices new hosts, whose daemons have yet to be placed.
-    pub(super) fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>, now_ms: u64) {
-        self.daemons.observe(delta, now_ms);
+    pub(super) fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>, now: UnixMillis) {
+        self.daemons.observe(delta, now);
     }
 
     /// Releases what was kept for the daemons that have been placed.
@@ -58,10 +59,10 @@ impl SoftHolds {
         cache: &ObjectCache,
         ledger: &mut Ledger,
         bindings: &PendingBindings,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let being_bound = |agent: &str| bindings.tasks_on(agent).cloned().collect();
-        self.daemons.update(cache, ledger, being_bound, now_ms);
+        self.daemons.update(cache, ledger, being_bound, now);
     }
 
     /// Renews the holds for guarantees and starved units. In a forecast, the cache is out of date for the
@@ -73,11 +74,11 @@ impl SoftHolds {
         accounts: &mut Accounts,
         bindings: &PendingBindings,
         superseded: Option<&BTreeSet<ObjectKey>>,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.guarantees
-            .update(cache, &accounts.shares, &mut accounts.ledger, now_ms);
-        if !self.starvation.needs_plan(queue, now_ms) {
+            .update(cache, &accounts.shares, &mut accounts.ledger, now);
+        if !self.starvation.needs_plan(queue, now) {
             return;
         }
 
@@ -91,11 +92,11 @@ impl SoftHolds {
         }
 
         // The plan depends on when runs end, including those that the cache does not show yet.
-        let mut runs = ExpectedRuns::cached(cache, now_ms);
+        let mut runs = ExpectedRuns::cached(cache, now);
         runs.superseded = superseded;
         for (task, binding) in bindings.iter() {
             let on_agent = runs.bound.entry(&binding.target.agent).or_default();
-            on_agent.extend(binding.expected_run(cache, task, now_ms));
+            on_agent.extend(binding.expected_run(cache, task, now));
         }
 
         // A starved unit also holds a part of its pool's limit. No agent changes when that is released, so

@@ -22,6 +22,7 @@ use crate::placement::{
 use crate::preempt::nomination_hold;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::soft_holds::StarvationHolds;
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, TrackedOffer};
 
 /// How often the tasks that an affinity refuses are checked, so that a long chain of them cannot stall the allocator.
@@ -34,7 +35,7 @@ pub(crate) struct CheckedLaunch {
     pub pool: Arc<CachedPool>,
     pub capacity: OfferedCapacity,
     /// When other work needs the held part of the offers.
-    needed_ms: Option<u64>,
+    needed_at: Option<UnixMillis>,
     /// The priority of the task for which the offers were freed, until such a task is allowed.
     freed_for_priority: Option<i32>,
     /// Each task, and the ports that it would be charged.
@@ -99,7 +100,7 @@ impl CheckedLaunch {
         Ok(Self {
             agent: Arc::clone(agent),
             pool: Arc::clone(pool),
-            needed_ms: held.clone().map(|(_, at_ms)| *at_ms).min(),
+            needed_at: held.clone().map(|(_, at)| *at).min(),
             freed_for_priority: awaited.filter_map(|offer| offer.freed_for_priority).min(),
             capacity: OfferedCapacity {
                 offers: keys,
@@ -150,7 +151,7 @@ pub(crate) struct LaunchChecker<'a> {
     externals: &'a mut ExternalFrameworks,
     pending_bindings: &'a PendingBindings,
     starvation: &'a StarvationHolds,
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 impl<'a> LaunchChecker<'a> {
@@ -167,7 +168,7 @@ impl<'a> LaunchChecker<'a> {
             externals: &mut allocator.externals,
             pending_bindings: &allocator.pending_bindings,
             starvation: allocator.holds.starvation(),
-            now_ms: allocator.now_ms,
+            now: allocator.now,
         }
     }
 
@@ -197,7 +198,7 @@ impl<'a> LaunchChecker<'a> {
         // assumed.
         for key in &offers {
             if refused.is_empty() && !dry_run {
-                self.offers.await_commit(self.externals, key, self.now_ms);
+                self.offers.await_commit(self.externals, key, self.now);
             } else {
                 self.offers.take_launches(self.accounts, key);
             }
@@ -291,7 +292,7 @@ impl<'a> LaunchChecker<'a> {
             .is_none_or(|group| group.placement != GroupPlacement::SameAgent);
         let account = self.accounts.ledger.account(&launch.agent.name);
         let pool = &launch.pool;
-        if let Err(obstacle) = check_fit(cache, &launch.agent, account, &request, self.now_ms) {
+        if let Err(obstacle) = check_fit(cache, &launch.agent, account, &request, self.now) {
             return Err(launch.obstacle(account, &request, obstacle));
         }
 
@@ -329,7 +330,7 @@ impl<'a> LaunchChecker<'a> {
 
     /// Returns the holds that do not keep the task from the held part of its offers.
     fn launch_bypass(&self, launch: &CheckedLaunch, task: &Arc<CachedTask>) -> HoldBypass {
-        if launch.needed_ms.is_none() {
+        if launch.needed_at.is_none() {
             return HoldBypass::default();
         }
         let class = match self.queue.position(&task.key) {
@@ -344,7 +345,7 @@ impl<'a> LaunchChecker<'a> {
                 (self.cache, &self.accounts.shares, self.queue),
                 &launch.pool,
                 &unit,
-                self.now_ms,
+                self.now,
             )
         }
     }
@@ -362,8 +363,8 @@ impl<'a> LaunchChecker<'a> {
 
         // A task that uses held capacity is backfill. Its terms say when that capacity is needed.
         let uses_held =
-            launch.needed_ms.is_some() && !capacity.held_part(&task.shape.resources).is_zero();
-        let needed_ms = if uses_held { launch.needed_ms } else { None };
+            launch.needed_at.is_some() && !capacity.held_part(&task.shape.resources).is_zero();
+        let needed_at = if uses_held { launch.needed_at } else { None };
 
         let mut ports = Resources::default();
         ports.set_ports(numbers.clone());
@@ -383,11 +384,11 @@ impl<'a> LaunchChecker<'a> {
             },
         );
 
-        let has_terms = needed_ms.is_some() || launch.pool.budget.is_some();
+        let has_terms = needed_at.is_some() || launch.pool.budget.is_some();
         has_terms.then(|| {
             (
                 task.meta.uid.clone(),
-                self.cache.run_terms(&launch.pool, task, needed_ms),
+                self.cache.run_terms(&launch.pool, task, needed_at),
             )
         })
     }

@@ -84,19 +84,13 @@ impl Allocator {
             .is_some_and(|old| !total.contains(&old.allocatable));
 
         self.accounts.ledger.set_capacity(name, total);
-        self.holds.observe_agent(delta, self.now_ms);
+        self.holds.observe_agent(delta, self.now);
         reservations::update_static_reservations(&mut self.accounts, cache, name);
         self.update_agent_open(cache, name);
 
         let account = self.ledger().account(name);
-        let outdated = outdated::by_agent(
-            cache,
-            self.offers(),
-            account,
-            delta,
-            has_shrunk,
-            self.now_ms,
-        );
+        let outdated =
+            outdated::by_agent(cache, self.offers(), account, delta, has_shrunk, self.now);
         self.rescind_all(outdated)
     }
 
@@ -174,7 +168,7 @@ impl Allocator {
         obstacle: &PlacementObstacle,
     ) {
         self.externals
-            .record_refusal(&self.accounts, task, pool, obstacle, self.now_ms);
+            .record_refusal(&self.accounts, task, pool, obstacle, self.now);
     }
 
     /// Handles the result of binding tasks.
@@ -185,7 +179,7 @@ impl Allocator {
         result: &WriteOutcome,
     ) {
         self.pending_bindings
-            .on_bind_result(&mut self.accounts, cache, keys, result, self.now_ms);
+            .on_bind_result(&mut self.accounts, cache, keys, result, self.now);
         self.dirty |= result.is_err();
     }
 
@@ -201,7 +195,7 @@ impl Allocator {
             &mut self.externals,
             key,
             result,
-            self.now_ms,
+            self.now,
         )
     }
 
@@ -215,7 +209,7 @@ impl Allocator {
         self.dirty = true;
         if let Some(agent) =
             self.offers
-                .on_rescind_result(&mut self.accounts, cache, key, result, self.now_ms)
+                .on_rescind_result(&mut self.accounts, cache, key, result, self.now)
         {
             self.update_agent_open(cache, &agent);
         }
@@ -229,7 +223,7 @@ impl Allocator {
         result: &WriteOutcome,
     ) {
         self.offers
-            .on_delete_result(&mut self.accounts, cache, key, result, self.now_ms);
+            .on_delete_result(&mut self.accounts, cache, key, result, self.now);
     }
 
     fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {

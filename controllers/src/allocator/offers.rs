@@ -15,6 +15,7 @@ mod write_results;
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::accounts::{Accounts, charge_target};
@@ -24,6 +25,7 @@ use crate::effect::QueuedWrite;
 use crate::ledger::{ChargeTarget, Ledger};
 use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 pub(super) use assumed_launches::AssumedLaunch;
@@ -43,14 +45,14 @@ pub(super) struct OfferTracker {
     /// Accepted offers whose tasks have changed since the last step.
     changed_offers: BTreeSet<ObjectKey>,
     /// Finished offers whose deletion was rejected, and when to retry it.
-    removal_retries: BTreeMap<ObjectKey, u64>,
+    removal_retries: BTreeMap<ObjectKey, UnixMillis>,
     /// Until then at most, rounds wait for the offers of an earlier leader to be rescinded.
-    inherited_until_ms: Option<u64>,
+    inherited_until: Option<UnixMillis>,
     /// An offer's name is this prefix and the next `sequence` number.
     name_prefix: String,
     sequence: u64,
     /// For frameworks that set no offer timeout.
-    default_timeout_ms: u64,
+    default_timeout: Span,
 }
 
 /// What a change of an offer affects outside the tracker.
@@ -61,14 +63,14 @@ pub(super) struct OfferContext<'a> {
     pub demands: &'a mut Demands,
     /// Some may wait for the offer to be rescinded.
     pub bindings: &'a mut PendingBindings,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 impl OfferTracker {
-    pub(super) fn new(name_prefix: String, default_timeout_ms: u64) -> Self {
+    pub(super) fn new(name_prefix: String, default_timeout: Span) -> Self {
         Self {
             name_prefix,
-            default_timeout_ms,
+            default_timeout,
             ..Self::default()
         }
     }
@@ -95,12 +97,12 @@ impl OfferTracker {
     }
 
     /// Returns when the next offer, filter or wait expires.
-    pub(super) fn next_ms(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
         let times = [
-            self.index.next_ms(),
-            self.filters.next_ms(),
+            self.index.next_wake(),
+            self.filters.next_wake(),
             self.removal_retries.values().min().copied(),
-            self.inherited_until_ms,
+            self.inherited_until,
         ];
         times.into_iter().flatten().min()
     }
@@ -243,8 +245,8 @@ impl OfferTracker {
     }
 
     /// Removes the expired decline filters. Returns whether there were any.
-    pub(super) fn expire_filters(&mut self, ledger: &mut Ledger, now_ms: u64) -> bool {
-        let expired = self.filters.expire(now_ms);
+    pub(super) fn expire_filters(&mut self, ledger: &mut Ledger, now: UnixMillis) -> bool {
+        let expired = self.filters.expire(now);
         // Mark only their agents as changed, so that other agents need not be rechecked.
         for (_, _, agent) in &expired {
             ledger.mark_changed(agent);

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Toleration;
+use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 
 use crate::ledger::{AgentAccount, is_within};
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, OfferRequirements};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::placement::may_offer;
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 /// Returns the offers that the change of an agent outdates. `account` already reflects the change.
@@ -19,7 +21,7 @@ pub(super) fn by_agent(
     account: &AgentAccount,
     delta: &ObjectDelta<CachedAgent>,
     has_shrunk: bool,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Vec<ObjectKey> {
     let on_agent = offers.on_agent(&delta.latest().name);
     let old = delta.old.as_deref();
@@ -54,7 +56,7 @@ pub(super) fn by_agent(
         }
         let framework = cache.frameworks.get(&offer.target.framework);
         let recipient = framework.zip(cache.pools.get(&offer.pool));
-        recipient.is_some_and(|(framework, pool)| !may_offer(cache, framework, pool, agent, now_ms))
+        recipient.is_some_and(|(framework, pool)| !may_offer(cache, framework, pool, agent, now))
     }))
 }
 
@@ -145,11 +147,11 @@ pub(super) fn by_pool(offers: &OfferIndex, delta: &ObjectDelta<CachedPool>) -> V
 /// rescinded.
 fn offer_settings(
     framework: &CachedFramework,
-) -> (Scheduler, &[Toleration], Option<u64>, &OfferRequirements) {
+) -> (Scheduler, &[Toleration], Option<Span>, &OfferRequirements) {
     (
         framework.scheduler,
         &framework.tolerations,
-        framework.offer_timeout_ms,
+        framework.offer_timeout,
         &framework.demand.requirements,
     )
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::RunTerms;
 use manifests::resources::Resources;
 
@@ -17,6 +18,7 @@ use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::soft_holds::{ExpectedRun, StartEstimate};
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, TrackedOffer};
 use crate::write_operation::{BindingBody, WriteOperation};
 
@@ -27,7 +29,7 @@ const HTTP_CONFLICT: u16 = 409;
 
 /// How long a binding that keeps conflicting waits for the watch to show what has changed. A rejection
 /// needs no log entry, so all resends could otherwise fail before that.
-const CONFLICT_WAIT_MS: u64 = 1_000;
+const CONFLICT_WAIT: Span = Span::from_secs(1);
 
 /// A binding that the watch has not confirmed yet.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,7 +39,7 @@ pub struct PendingBinding {
     /// The charged resources, with concrete port numbers.
     pub amount: Resources,
     /// When the task was placed.
-    placed_ms: u64,
+    placed_at: UnixMillis,
     /// The terms of the run, if there are any.
     terms: Option<Box<RunTerms>>,
     /// The offers that must be gone before it is sent.
@@ -64,7 +66,7 @@ impl PendingBinding {
             target,
             amount,
             uid: task.meta.uid.clone(),
-            placed_ms: 0,
+            placed_at: UnixMillis::EPOCH,
             terms: None,
             displaced: Vec::new(),
             attempt: task.attempt,
@@ -81,18 +83,18 @@ impl PendingBinding {
         &self,
         cache: &ObjectCache,
         task: &ObjectKey,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ExpectedRun<'_>> {
         let task = cache.queued_task(task)?;
         let charge = (&self.target, &self.amount);
-        let mut run = ExpectedRun::of_binding(cache, task, charge, self.placed_ms, now_ms);
+        let mut run = ExpectedRun::of_binding(cache, task, charge, self.placed_at, now);
         let until = self
             .terms
             .as_ref()
             .and_then(|terms| terms.backfill_until.as_ref());
         // It can be evicted at once.
-        if until.is_some_and(|at| at.0.as_millisecond().unsigned_abs() <= self.placed_ms) {
-            run.end = StartEstimate::At(now_ms);
+        if until.is_some_and(|at| at.0.as_millisecond().unsigned_abs() <= self.placed_at.ms()) {
+            run.end = StartEstimate::At(now);
         }
         Some(run)
     }
@@ -113,7 +115,7 @@ impl PendingBinding {
 pub struct PendingBindings {
     entries: BTreeMap<ObjectKey, PendingBinding>,
     /// The tasks of each write that has conflicted, and when to send it again at the latest.
-    conflicts: Vec<(Vec<ObjectKey>, u64)>,
+    conflicts: Vec<(Vec<ObjectKey>, UnixMillis)>,
     /// The tasks of each write that waits for offers to be rescinded.
     deferred: Vec<Vec<ObjectKey>>,
 }
@@ -127,7 +129,7 @@ impl PendingBindings {
         target: ChargeTarget,
         amount: Resources,
         displaced: Vec<ObjectKey>,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         if let Some(pool) = &target.pool {
             accounts.shares.count_task(pool, true);
@@ -144,7 +146,7 @@ impl PendingBindings {
         }
         let binding = PendingBinding {
             displaced,
-            placed_ms: now_ms,
+            placed_at: now,
             ..PendingBinding::new(task, target, amount)
         };
         self.entries.insert(task.key.clone(), binding);
@@ -230,7 +232,7 @@ impl PendingBindings {
         cache: &ObjectCache,
         keys: &[ObjectKey],
         result: &WriteOutcome,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         match result {
             // The watch will report the outcome of a task that is missing here.
@@ -245,7 +247,7 @@ impl PendingBindings {
                 tracing::debug!(tasks = ?keys, message = rejection.message, "binding rejected");
                 match rejection.code {
                     // A task changed after it was placed. It probably still fits, so it keeps its capacity.
-                    HTTP_CONFLICT => self.record_conflict(keys, now_ms),
+                    HTTP_CONFLICT => self.record_conflict(keys, now),
                     _ => self.abandon(accounts, keys),
                 }
             }
@@ -258,7 +260,7 @@ impl PendingBindings {
         accounts: &mut Accounts,
         cache: &ObjectCache,
         offers: &OfferIndex,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<QueuedWrite> {
         let Self {
             entries,
@@ -272,8 +274,8 @@ impl PendingBindings {
             let known = entries.get(key).zip(cache.tasks.get(key));
             known.is_none_or(|(binding, task)| binding.sent_version != task.meta.version)
         };
-        let due = conflicts.extract_if(.., |(keys, due_ms)| {
-            *due_ms <= now_ms || keys.iter().any(has_changed)
+        let due = conflicts.extract_if(.., |(keys, due_at)| {
+            *due_at <= now || keys.iter().any(has_changed)
         });
 
         // A deferred write is due when none of the offers in its way can be accepted any more.
@@ -382,14 +384,14 @@ impl PendingBindings {
     }
 
     /// Keeps the capacity of a write that has conflicted, until [`Self::resend_due`] decides.
-    fn record_conflict(&mut self, keys: &[ObjectKey], now_ms: u64) {
+    fn record_conflict(&mut self, keys: &[ObjectKey], now: UnixMillis) {
         let first = keys.first().and_then(|key| self.get(key));
 
         // The first conflict is retried at once, and the last is given up at once. Those between
         // wait for the watch to show the task's new version.
         let waits = first.is_some_and(|binding| (1..RESENDS_MAX).contains(&binding.resends));
-        let wait_ms = if waits { CONFLICT_WAIT_MS } else { 0 };
-        self.conflicts.push((keys.to_vec(), now_ms + wait_ms));
+        let wait = if waits { CONFLICT_WAIT } else { Span::ZERO };
+        self.conflicts.push((keys.to_vec(), now + wait));
     }
 
     /// Returns the offers that the bindings of these tasks displace. If there are any, their write waits.
@@ -403,8 +405,8 @@ impl PendingBindings {
     }
 
     /// Returns when the next write is sent again.
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        self.conflicts.iter().map(|(_, due_ms)| *due_ms).min()
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
+        self.conflicts.iter().map(|(_, due_at)| *due_at).min()
     }
 
     /// Returns the number of pending bindings.
@@ -442,7 +444,10 @@ mod tests {
             "spec": { "framework": "f", "agent": agent },
             "status": { "state": if agent.is_some() { "Staging" } else { "Pending" }, "attempt": attempt },
         });
-        CachedTask::parse(serde_json::from_value(task).unwrap(), 9)
+        CachedTask::parse(
+            serde_json::from_value(task).unwrap(),
+            UnixMillis::from_ms(9),
+        )
     }
 
     #[test]

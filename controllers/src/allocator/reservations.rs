@@ -13,6 +13,7 @@ use crate::ledger::{Booking, is_within};
 use crate::model::{CachedReservation, ObjectKey, ObjectName, ReservationHold};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::preempt::is_nomination;
+use crate::time::UnixMillis;
 
 /// Handles a change of a reservation. Returns the offers to rescind.
 pub(super) fn observe_reservation(
@@ -185,7 +186,7 @@ pub(super) fn update_static_reservations(
             pool: pool.clone(),
             resources,
             exclusive: false,
-            nominee_leaves_ms: 0,
+            nominee_leaves_at: UnixMillis::EPOCH,
         };
         accounts.ledger.set_hold(name, &key, Some(held));
     }

@@ -36,6 +36,7 @@ use crate::model::{CachedFramework, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::time::UnixMillis;
 
 /// Maximum number of tasks placed per round. It is enough to fill a transaction, but small enough
 /// that the first task's binding does not wait long for the round to finish.
@@ -49,7 +50,7 @@ pub(super) struct AllocationRound<'a> {
     cache: &'a ObjectCache,
     queue: &'a mut SchedulingQueue,
     allocator: &'a mut Allocator,
-    now_ms: u64,
+    now: UnixMillis,
     /// Number of tasks that may still be placed.
     budget: usize,
     /// All offers of the round, in creation order.
@@ -80,7 +81,7 @@ impl<'a> AllocationRound<'a> {
         allocator: &'a mut Allocator,
         cache: &'a ObjectCache,
         queue: &'a mut SchedulingQueue,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         let accounts = &mut allocator.accounts;
         let bindings = &allocator.pending_bindings;
@@ -92,7 +93,7 @@ impl<'a> AllocationRound<'a> {
             .map(|forecast| &forecast.superseded);
         allocator
             .holds
-            .start_round(cache, queue, accounts, bindings, superseded, now_ms);
+            .start_round(cache, queue, accounts, bindings, superseded, now);
 
         // A nomination holds a part of its pool's limit. No agent changes when that is released.
         if accounts.shares.take_released_nomination() {
@@ -114,7 +115,7 @@ impl<'a> AllocationRound<'a> {
             cache,
             queue,
             allocator,
-            now_ms,
+            now,
             budget,
             created_offers: Vec::new(),
             writes: Vec::new(),
@@ -142,7 +143,7 @@ impl<'a> AllocationRound<'a> {
         self.fill();
         self.complete_guessed_offers();
         if self.has_externals && self.created_offers.is_empty() {
-            self.allocator.externals.back_off(self.now_ms);
+            self.allocator.externals.back_off(self.now);
         }
         self.allocator.accounts.finish_round();
 
@@ -152,7 +153,7 @@ impl<'a> AllocationRound<'a> {
             accounts: &mut allocator.accounts,
             demands: &mut allocator.demands,
             bindings: &mut allocator.pending_bindings,
-            now_ms: self.now_ms,
+            now: self.now,
         };
         for key in &self.created_offers {
             self.writes.extend(allocator.offers.publish(
@@ -172,7 +173,7 @@ impl<'a> AllocationRound<'a> {
             self.cache,
             &mut self.allocator.accounts,
             &self.allocator.demands,
-            self.now_ms,
+            self.now,
         );
         let mut placing = self.activate_queues(&waiting);
         let mut served_last = Vec::new();
@@ -264,7 +265,7 @@ impl<'a> AllocationRound<'a> {
     fn ensure_draft(&mut self, to: &OfferRecipient, target: &ChargeTarget) -> ObjectKey {
         self.allocator
             .offers
-            .ensure_draft(to, target, &mut self.created_offers, self.now_ms)
+            .ensure_draft(to, target, &mut self.created_offers, self.now)
     }
 
     fn extend_draft(&mut self, key: &ObjectKey, more: &Resources, reserved: &ReservedParts) {
@@ -284,7 +285,7 @@ impl<'a> AllocationRound<'a> {
             &self.allocator.accounts,
             to,
             agent,
-            self.now_ms,
+            self.now,
         )
     }
 

@@ -6,66 +6,67 @@ use crate::demand::DemandContext;
 use crate::model::CachedTask;
 use crate::object_cache::{CacheChange, ObjectDelta};
 use crate::preempt::{PreemptionContext, Preemptor};
+use crate::time::UnixMillis;
 
 impl ControllerCore {
     /// Expires offers, then runs a round that binds tasks and makes offers.
-    pub(super) fn allocate(&mut self, now_ms: u64) {
-        for pool in self.spending.update(&mut self.cache, now_ms) {
-            self.reorder_pool(&pool, now_ms);
+    pub(super) fn allocate(&mut self, now: UnixMillis) {
+        for pool in self.spending.update(&mut self.cache, now) {
+            self.reorder_pool(&pool, now);
             self.allocator.mark_freed();
             self.explainer.invalidate();
         }
 
         let writes = self.allocator.resend_bindings(&self.cache);
         self.push(writes);
-        self.requeue_unbound(now_ms);
-        self.queue.unpark_due(&self.cache, now_ms);
-        let writes = self.allocator.expire(now_ms);
+        self.requeue_unbound(now);
+        self.queue.unpark_due(&self.cache, now);
+        let writes = self.allocator.expire(now);
         self.push(writes);
         self.allocator.update_daemon_holds(&self.cache);
-        self.update_demands(now_ms);
+        self.update_demands(now);
 
-        let has_changes = self.allocator.poll_round_due() || self.preemptor.is_due(now_ms);
+        let has_changes = self.allocator.poll_round_due() || self.preemptor.is_due(now);
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
-            self.run_round(now_ms);
-            self.starts.invalidate(now_ms);
+            self.run_round(now);
+            self.starts.invalidate(now);
             self.allocator.update_daemon_holds(&self.cache);
             // Nothing must be preempted for a task or placeholder that has just got an offer.
-            self.update_demands(now_ms);
-            self.preempt(now_ms);
+            self.update_demands(now);
+            self.preempt(now);
         }
     }
 
-    fn run_round(&mut self, now_ms: u64) {
-        let (preemptor, mut context) = self.preemption(now_ms);
+    fn run_round(&mut self, now: UnixMillis) {
+        let (preemptor, mut context) = self.preemption(now);
         let mut ready = preemptor.take_ready(&mut context);
         let nominated = ready.len();
         ready.extend(preemptor.take_successors(&mut context));
         let (writes, unplaced) =
             self.allocator
-                .run_round(&self.cache, &mut self.queue, &ready, now_ms);
+                .run_round(&self.cache, &mut self.queue, &ready, now);
         self.push(writes);
 
         // `ready` ends with the successors of deleted Pods. Only the nominations before them count
         // as failed.
         for at in unplaced.into_iter().filter(|at| *at < nominated) {
-            self.preemptor.record_failed_nomination(&ready[at], now_ms);
+            self.preemptor.record_failed_nomination(&ready[at], now);
         }
     }
 
-    fn preempt(&mut self, now_ms: u64) {
-        let (preemptor, mut context) = self.preemption(now_ms);
+    fn preempt(&mut self, now: UnixMillis) {
+        let (preemptor, mut context) = self.preemption(now);
 
         // Rescinding an offer loses no work, so try that before evicting tasks.
         let offers = preemptor.rescind_for_blocked(&mut context);
         let writes = self.allocator.rescind_all(offers);
         self.push(writes);
-        let (preemptor, mut context) = self.preemption(now_ms);
+        let (preemptor, mut context) = self.preemption(now);
         let pass = preemptor.run_pass(&mut context);
         let writes = self.allocator.rescind_all(pass.offers);
         self.push(writes.into_iter().chain(pass.writes));
-        self.record_events(pass.records, now_ms);
+        self.record_events(pass.records, now);
         // Holds and failed searches are not in the cache.
         if self.preemptor.take_new_failure() || self.allocator.parts().starvation.take_changed() {
             self.explainer.invalidate();
@@ -75,14 +76,14 @@ impl ControllerCore {
     }
 
     /// Keeps the capacity of a deleted Pod for its successor, if anything else could take it.
-    pub(super) fn hold_for_successor(&mut self, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
+    pub(super) fn hold_for_successor(&mut self, delta: &ObjectDelta<CachedTask>, now: UnixMillis) {
         if !self.queue.is_empty() || !self.allocator.externals().is_empty() {
-            let (preemptor, mut context) = self.preemption(now_ms);
+            let (preemptor, mut context) = self.preemption(now);
             preemptor.hold_for_successor(&mut context, delta);
         }
     }
 
-    fn preemption(&mut self, now_ms: u64) -> (&mut Preemptor, PreemptionContext<'_>) {
+    fn preemption(&mut self, now: UnixMillis) -> (&mut Preemptor, PreemptionContext<'_>) {
         let AllocatorParts {
             ledger,
             shares,
@@ -99,12 +100,12 @@ impl ControllerCore {
             starvation,
             offers,
             queue: &self.queue,
-            now_ms,
+            now,
         };
         (&mut self.preemptor, context)
     }
 
-    fn update_demands(&mut self, now_ms: u64) {
+    fn update_demands(&mut self, now: UnixMillis) {
         let AllocatorParts {
             demands,
             ledger,
@@ -120,7 +121,7 @@ impl ControllerCore {
             shares,
             offers,
             preemptor: &mut self.preemptor,
-            now_ms,
+            now,
         };
         let changes = demands.update(&mut context);
         let has_changed_queue = std::mem::take(&mut demands.has_changed_queue);
@@ -129,7 +130,7 @@ impl ControllerCore {
             self.allocator.request_round();
             self.agent_groups.invalidate();
             self.placeholder_explainer
-                .observe(&CacheChange::Task(delta), now_ms);
+                .observe(&CacheChange::Task(delta), now);
         }
         if has_changed_queue {
             self.allocator.request_round();

@@ -1,30 +1,34 @@
 //! Dispatches a report of heartbeats: first to the recovery state, then to what depends on it.
 
+use manifests::duration::Span;
 use manifests::kinds::recovery::OUTAGE_MIN_MS;
 use manifests::wire::HeartbeatAges;
 
 use super::ControllerCore;
 use crate::event::Event;
 use crate::object_cache::AgentContact;
+use crate::time::UnixMillis;
 
 /// Keeps the latest report until the next step, because the first one precedes the initial lists.
 #[derive(Debug, Default)]
 pub(super) struct HeartbeatInbox {
     report: Option<HeartbeatAges>,
-    received_ms: Option<u64>,
+    received_at: Option<UnixMillis>,
     is_required: bool,
 }
 
 impl HeartbeatInbox {
-    pub(super) fn put(&mut self, report: HeartbeatAges, now_ms: u64) {
+    pub(super) fn put(&mut self, report: HeartbeatAges, now: UnixMillis) {
         self.report = Some(report);
-        self.received_ms = Some(now_ms);
+        self.received_at = Some(now);
     }
 
     /// Whether there may have been an outage that the next report will show.
-    pub(super) fn is_overdue(&self, now_ms: u64) -> bool {
-        let is_old = |received_ms: u64| now_ms.saturating_sub(received_ms) > OUTAGE_MIN_MS;
-        self.is_required && self.received_ms.is_none_or(is_old)
+    pub(super) fn is_overdue(&self, now: UnixMillis) -> bool {
+        let is_old = |received_at: UnixMillis| {
+            now.saturating_since(received_at) > Span::from_ms(OUTAGE_MIN_MS)
+        };
+        self.is_required && self.received_at.is_none_or(is_old)
     }
 }
 
@@ -33,15 +37,12 @@ impl ControllerCore {
     /// a preview or a replay has no reports.
     pub const fn require_heartbeat_reports(&mut self) {
         self.heartbeats.is_required = true;
-        self.cache.agent_contact = AgentContact::Until(0);
+        self.cache.agent_contact = AgentContact::Until(UnixMillis::EPOCH);
     }
 
-    pub(super) fn apply_heartbeats(&mut self, now_ms: u64) {
+    pub(super) fn apply_heartbeats(&mut self, now: UnixMillis) {
         let report = self.heartbeats.report.take();
-        if self
-            .recovery
-            .update(&mut self.cache, report.as_ref(), now_ms)
-        {
+        if self.recovery.update(&mut self.cache, report.as_ref(), now) {
             self.allocator.request_round();
             self.agent_groups.invalidate();
             self.explainer.invalidate();
@@ -51,13 +52,13 @@ impl ControllerCore {
         }
         let write = self
             .recovery
-            .write(&self.cache, &self.agent_groups.idle_since_ms, now_ms);
+            .write(&self.cache, &self.agent_groups.idle_since, now);
         self.push(write);
         let Some(report) = report else { return };
         self.restore_gate.observe_heartbeats(&report);
         let event = Event::Heartbeats(report);
         for reconciler in &mut self.reconcilers {
-            reconciler.handle_event(&event, &self.cache, now_ms);
+            reconciler.handle_event(&event, &self.cache, now);
         }
     }
 }

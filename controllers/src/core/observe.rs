@@ -7,33 +7,34 @@ use super::ControllerCore;
 use crate::effect::QueuedWrite;
 use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ListWatchEvent, ObjectDelta, WatchedEvent};
+use crate::time::UnixMillis;
 
 impl ControllerCore {
-    pub(super) fn apply_watched(&mut self, watched: WatchedEvent, now_ms: u64) {
+    pub(super) fn apply_watched(&mut self, watched: WatchedEvent, now: UnixMillis) {
         let offers_listed = matches!(watched, WatchedEvent::Offer(ListWatchEvent::Synced(_)));
         if matches!(watched, WatchedEvent::Task(ListWatchEvent::Synced(_))) {
             self.allocator.parts().ledger.finish_loading();
         }
-        for change in self.cache.apply(watched, now_ms) {
-            self.observe(&change, now_ms);
+        for change in self.cache.apply(watched, now) {
+            self.observe(&change, now);
         }
         if offers_listed {
             self.allocator.on_offers_listed(&self.cache);
         }
     }
 
-    pub(super) fn apply_listed_task(&mut self, task: CachedTask, now_ms: u64) {
+    pub(super) fn apply_listed_task(&mut self, task: CachedTask, now: UnixMillis) {
         // Nothing is placed before the first list is complete. During a later list, placement goes on.
         if !self.cache.tasks.synced() {
             self.allocator.parts().ledger.start_loading();
         }
-        for change in self.cache.apply_task(task, now_ms) {
-            self.observe(&change, now_ms);
+        for change in self.cache.apply_task(task, now) {
+            self.observe(&change, now);
         }
     }
 
-    pub(super) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
-        let writes = self.update_scheduler(change, now_ms);
+    pub(super) fn observe(&mut self, change: &CacheChange, now: UnixMillis) {
+        let writes = self.update_scheduler(change, now);
         self.push(writes);
         // A task that an affinity or spread rule blocks may fit now, although nothing was freed.
         if change.alters_topology() {
@@ -45,20 +46,20 @@ impl ControllerCore {
         }
         self.allocator
             .demands_mut()
-            .observe(change, &self.cache, now_ms);
+            .observe(change, &self.cache, now);
         self.recovery.observe(change, &self.cache);
-        self.spending.observe(change, &self.cache, now_ms);
+        self.spending.observe(change, &self.cache, now);
         self.preemptor.observe(change);
-        self.agent_groups.observe(change, &self.cache, now_ms);
-        self.starts.observe(change, now_ms);
-        self.explainer.observe(change, now_ms);
+        self.agent_groups.observe(change, &self.cache, now);
+        self.starts.observe(change, now);
+        self.explainer.observe(change, now);
         if matches!(change, CacheChange::Task(_)) {
             self.placeholder_explainer.invalidate();
         } else {
-            self.placeholder_explainer.observe(change, now_ms);
+            self.placeholder_explainer.observe(change, now);
         }
         for reconciler in &mut self.reconcilers {
-            reconciler.observe(change, &self.cache, now_ms);
+            reconciler.observe(change, &self.cache, now);
         }
     }
 
@@ -67,29 +68,29 @@ impl ControllerCore {
         clippy::wildcard_enum_match_arm,
         reason = "only the reconcilers handle the remaining kinds"
     )]
-    fn update_scheduler(&mut self, change: &CacheChange, now_ms: u64) -> Vec<QueuedWrite> {
+    fn update_scheduler(&mut self, change: &CacheChange, now: UnixMillis) -> Vec<QueuedWrite> {
         match change {
             CacheChange::Pool(delta) => {
                 let order = |pool: &Option<Arc<CachedPool>>| {
                     let pool = pool.as_ref()?;
                     let prices = pool.budget.map(|budget| (budget, pool.reserve_price));
-                    Some((pool.policy, pool.ageing_ms, pool.preemption, prices))
+                    Some((pool.policy, pool.ageing, pool.preemption, prices))
                 };
                 // A pool's status changes constantly and a pool can have many frameworks, so
                 // reorder the queue only if a setting that orders it changed.
                 if order(&delta.old) != order(&delta.new) {
-                    self.reorder_pool(&delta.latest().name, now_ms);
+                    self.reorder_pool(&delta.latest().name, now);
                 }
                 self.allocator.observe_pool(delta)
             }
             CacheChange::Framework(delta) => {
                 let key = &delta.latest().key;
-                self.queue.reorder(&self.cache, key, now_ms);
+                self.queue.reorder(&self.cache, key, now);
                 self.allocator.observe_framework(delta)
             }
-            CacheChange::Task(delta) => self.observe_task(delta, now_ms),
+            CacheChange::Task(delta) => self.observe_task(delta, now),
             CacheChange::Group(delta) => {
-                self.queue.regroup(&self.cache, delta.latest(), now_ms);
+                self.queue.regroup(&self.cache, delta.latest(), now);
                 self.allocator.request_round();
                 Vec::new()
             }
@@ -110,20 +111,24 @@ impl ControllerCore {
         }
     }
 
-    fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, now_ms: u64) -> Vec<QueuedWrite> {
-        self.queue.observe(&self.cache, delta, now_ms);
-        self.queue.regroup_pods(&self.cache, delta, now_ms);
-        self.queue.regroup_evicted(&self.cache, delta, now_ms);
+    fn observe_task(
+        &mut self,
+        delta: &ObjectDelta<CachedTask>,
+        now: UnixMillis,
+    ) -> Vec<QueuedWrite> {
+        self.queue.observe(&self.cache, delta, now);
+        self.queue.regroup_pods(&self.cache, delta, now);
+        self.queue.regroup_evicted(&self.cache, delta, now);
         self.allocator.request_round();
         let mut writes = self.allocator.observe_task(&self.cache, delta);
-        self.hold_for_successor(delta, now_ms);
+        self.hold_for_successor(delta, now);
         let task = delta.latest();
         let old = delta.old.as_deref();
         if task.is_pending() {
             self.dequeue_if_assumed(&task.key);
         }
         // It may be shorter than the tasks for which its class was blocked.
-        if task.run_ms().is_some()
+        if task.run_duration().is_some()
             && !old.is_some_and(CachedTask::is_pending)
             && self.allocator.allows_backfill()
         {
@@ -142,7 +147,7 @@ impl ControllerCore {
         writes
     }
 
-    pub(super) fn reorder_pool(&mut self, pool: &ObjectName, now_ms: u64) {
+    pub(super) fn reorder_pool(&mut self, pool: &ObjectName, now: UnixMillis) {
         let frameworks = self
             .cache
             .frameworks
@@ -150,7 +155,7 @@ impl ControllerCore {
             .filter(|framework| framework.all_pools().any(|name| name == pool));
         let keys: Vec<ObjectKey> = frameworks.map(|framework| framework.key.clone()).collect();
         for key in keys {
-            self.queue.reorder(&self.cache, &key, now_ms);
+            self.queue.reorder(&self.cache, &key, now);
         }
     }
 }

@@ -10,13 +10,14 @@ use crate::allocator::{CheckedLaunch, LaunchChecker, LaunchObstacle};
 use crate::explain::describe_obstacle;
 use crate::model::{CachedAgent, ObjectKey};
 use crate::placement::PlacementObstacle;
+use crate::time::UnixMillis;
 
 impl ControllerCore {
     /// Checks the placement of the tasks that a request would launch. A step must follow.
-    pub fn review_launch(&mut self, review: LaunchReview, now_ms: u64) -> LaunchVerdict {
-        self.allocator.set_time(now_ms);
+    pub fn review_launch(&mut self, review: LaunchReview, now: UnixMillis) -> LaunchVerdict {
+        self.allocator.set_time(now);
         let dry_run = review.dry_run;
-        let mut launches = match self.parse_review(review, now_ms) {
+        let mut launches = match self.parse_review(review, now) {
             Ok(launches) => launches,
             Err(verdict) => return verdict,
         };
@@ -70,7 +71,7 @@ impl ControllerCore {
     fn parse_review(
         &mut self,
         review: LaunchReview,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Result<Vec<CheckedLaunch>, LaunchVerdict> {
         // Before the first step, every offer is one of an earlier leader, and is refused at once.
         if self.synced && !self.cache.is_complete() {
@@ -84,7 +85,7 @@ impl ControllerCore {
                     reviewed.task,
                     &review.claims,
                     &launch.new_volumes,
-                    now_ms,
+                    now,
                 );
                 let known = self.cache.tasks.get(&task.key);
 

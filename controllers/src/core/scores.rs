@@ -16,6 +16,7 @@ use crate::placement::{
 };
 use crate::queue::SchedulingUnit;
 use crate::select::TaskSelector;
+use crate::time::UnixMillis;
 
 /// How many tasks a response lists. With [`CHECKS_MAX`], it keeps the allocator for milliseconds.
 const TASKS_MAX: usize = 4_096;
@@ -26,7 +27,7 @@ const CHECKS_MAX: usize = 8_192;
 /// The state of one response.
 struct OfferScorer<'a> {
     core: &'a ControllerCore,
-    now_ms: u64,
+    now: UnixMillis,
     selectors: Vec<TaskSelector>,
     /// By the index of a selector and a domain; or without one, by agent.
     counters: BTreeMap<(Option<usize>, String), usize>,
@@ -34,16 +35,20 @@ struct OfferScorer<'a> {
 
 impl ControllerCore {
     /// Returns the framework's scores, or `None` until all objects are known. A step must follow.
-    pub fn score_offers(&mut self, framework: &ObjectKey, now_ms: u64) -> Option<PlacementScores> {
+    pub fn score_offers(
+        &mut self,
+        framework: &ObjectKey,
+        now: UnixMillis,
+    ) -> Option<PlacementScores> {
         if !self.synced || !self.cache.is_complete() {
             return None;
         }
         // The scheduler may notice the end of a backoff before the timer does.
-        self.queue.unpark_due(&self.cache, now_ms);
+        self.queue.unpark_due(&self.cache, now);
         let offers = self.offers_by_agent(framework);
         let mut scorer = OfferScorer {
             core: self,
-            now_ms,
+            now,
             selectors: Vec::new(),
             counters: BTreeMap::new(),
         };
@@ -177,9 +182,9 @@ impl OfferScorer<'_> {
         let mut request = member.placement(cache, &launch.pool, HoldBypass::NONE);
         request.offered = Some(&launch.capacity);
         request.is_in_gang &= !unit.colocated;
-        request.expected_ms = None;
+        request.expected_duration = None;
         let mut score = AgentScore::default();
-        match check_fit(cache, agent, account, &request, self.now_ms) {
+        match check_fit(cache, agent, account, &request, self.now) {
             Ok(_) => {}
             // These may hold once the others of the gang are placed, so the agent is only the last choice.
             Err(PlacementObstacle::InterTaskAffinity(
@@ -194,7 +199,7 @@ impl OfferScorer<'_> {
                 );
             }
         }
-        let (cost, load) = agent_cost((cache, allocator.ledger()), agent, &request, self.now_ms);
+        let (cost, load) = agent_cost((cache, allocator.ledger()), agent, &request, self.now);
         score.cost += cost;
         score.steps.push(CostStep {
             counter: self.counter(None, agent.name.to_string()),

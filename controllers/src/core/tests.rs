@@ -317,7 +317,9 @@ fn a_new_leader_gives_what_listed_tasks_leave_to_the_oldest_pending_one() {
             "spec": {"framework": "f", "agent": agent, "resources": {"cpus": "2"}},
             "status": {"state": state, "queuedAt": queued},
         });
-        let task = parser.parse(task.to_string().as_bytes(), 1_000).unwrap();
+        let task = parser
+            .parse(task.to_string().as_bytes(), UnixMillis::from_ms(1_000))
+            .unwrap();
         fixture
             .core
             .handle(Event::ListedTask(Box::new(task)), 1_000);

@@ -4,10 +4,11 @@ use super::ControllerCore;
 use crate::effect::WriteTag;
 use crate::model::ObjectKey;
 use crate::outbox::CompletedWrite;
+use crate::time::UnixMillis;
 
 impl ControllerCore {
     /// Passes the result of a write to the component that issued it.
-    pub(super) fn on_write_result(&mut self, completed: CompletedWrite, now_ms: u64) {
+    pub(super) fn on_write_result(&mut self, completed: CompletedWrite, now: UnixMillis) {
         let CompletedWrite { tag, result } = completed;
         match &tag {
             WriteTag::CreateOffer(key) => {
@@ -33,9 +34,7 @@ impl ControllerCore {
             }
             WriteTag::Evict(_) => {}
             WriteTag::Recovery => self.recovery.on_write_result(),
-            WriteTag::AgentGroup(about) => {
-                self.agent_groups.on_write_result(about, &result, now_ms)
-            }
+            WriteTag::AgentGroup(about) => self.agent_groups.on_write_result(about, &result, now),
             WriteTag::Reconciler(index, about) => {
                 self.agent_groups.on_reconciled(about, &result);
                 if let Err(rejection) = &result {
@@ -49,7 +48,7 @@ impl ControllerCore {
                     }
                 }
                 if let Some(reconciler) = self.reconcilers.get_mut(*index) {
-                    reconciler.on_write_result(about, &result, now_ms);
+                    reconciler.on_write_result(about, &result, now);
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 use manifests::resources::Ratio;
 
@@ -9,13 +10,14 @@ use super::{AGENTS_MAX, DefragMove, DefragSearch};
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::is_better_than_idle_agent;
+use crate::time::{PausedDeadlines, UnixMillis};
 
 /// Returns `consolidateAfter` of the agent's group, unless the agent is exempt.
-fn consolidate_after_ms(cache: &ObjectCache, agent: &str) -> Option<u64> {
+fn consolidate_after(cache: &ObjectCache, agent: &str) -> Option<Span> {
     let host = cache.agents.get(agent)?.member.as_ref();
     let host = host.filter(|host| host.allows_consolidation)?;
     let group = cache.agent_groups.get(&ObjectKey::new("", &host.group))?;
-    Some(group.object.spec.consolidate_after?.ms())
+    group.object.spec.consolidate_after
 }
 
 impl<'a> DefragSearch<'a> {
@@ -52,15 +54,15 @@ impl<'a> DefragSearch<'a> {
 
     /// Returns the agent's tasks, largest first, if all have run long enough and may be evicted now.
     fn movable_work(&self, agent: &'a str) -> Option<Vec<&'a Arc<CachedTask>>> {
-        let after_ms = consolidate_after_ms(self.cache, agent)?;
+        let after = consolidate_after(self.cache, agent)?;
         let mut tasks: Vec<_> = self.cache.work_on(agent).collect();
-        let since_ms = tasks.iter().map(|task| task.started_ms).max()?;
-        let due_ms = self
+        let since = tasks.iter().map(|task| task.started_at).max()?;
+        let due_at = self
             .cache
             .recovery
-            .deadline_ms(HoldScope::Cluster, since_ms, after_ms)?;
+            .deadline(HoldScope::Cluster, since, after)?;
         let stopped: Vec<&CachedTask> = tasks.iter().map(|task| &***task).collect();
-        if self.now_ms < due_ms
+        if self.now < due_at
             || !tasks.iter().all(|task| self.may_consolidate(task))
             || self.budgets.may_stop_all(&stopped).is_err()
         {
@@ -75,8 +77,8 @@ impl<'a> DefragSearch<'a> {
         let is_allowed = task.allows_consolidation.unwrap_or(task.is_service);
         let comes_back =
             task.restarts || task.is_replica() || task.workload_kind() == Some("StatefulSet");
-        let min_end_ms = self.cache.preemptible_ms(task).unwrap_or(0);
-        is_allowed && comes_back && min_end_ms <= self.now_ms && self.can_move(task)
+        let min_end = self.cache.preemptible_at(task).unwrap_or(UnixMillis::EPOCH);
+        is_allowed && comes_back && min_end <= self.now && self.can_move(task)
     }
 
     /// Whether the task would not rather take an idle host, which would then have to stay.
@@ -85,7 +87,7 @@ impl<'a> DefragSearch<'a> {
         agent
             .zip(self.placement_request(&planned.task))
             .is_some_and(|(agent, request)| {
-                is_better_than_idle_agent(self.cache, self.ledger, agent, &request, self.now_ms)
+                is_better_than_idle_agent(self.cache, self.ledger, agent, &request, self.now)
             })
     }
 }

@@ -9,6 +9,7 @@ use crate::placement::{
     ColocatedRequest, HoldBypass, OfferedCapacity, PackingResult, PackingSlot, check_fit, pack,
 };
 use crate::queue::{SchedulingUnit, TaskClass};
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// Resources that are offered, or were.
@@ -38,7 +39,7 @@ impl OfferedSlot {
         (cache, ledger): (&ObjectCache, &Ledger),
         unit: &SchedulingUnit,
         member: &ColocatedRequest<'_>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
         if !member.is_within(&self.capacity.left) {
             return false;
@@ -67,14 +68,14 @@ impl OfferedSlot {
                     rank: 0,
                 })
                 .collect(),
-            delays_ms: unit.run_ms(run_time),
-            ends_ms: unit.ends_ms(run_time, now_ms),
-            leaves_ms: unit.leaves_ms(run_time, true, now_ms),
-            stops_ms: unit.stops_ms(run_time, now_ms),
+            delays_by: unit.run_duration(run_time),
+            ends_at: unit.ends_at(run_time, now),
+            leaves_at: unit.leaves_at(run_time, true, now),
+            stops_at: unit.stops_at(run_time, now),
         };
         let mut request = member.placement(cache, pool, &bypass);
         request.offered = Some(&self.capacity);
-        check_fit(cache, agent, account, &request, now_ms).is_ok()
+        check_fit(cache, agent, account, &request, now).is_ok()
     }
 }
 
@@ -83,7 +84,7 @@ pub(super) struct OfferCoverage<'a> {
     pub cache: &'a ObjectCache,
     pub ledger: &'a Ledger,
     pub slots: Vec<OfferedSlot>,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 impl OfferCoverage<'_> {
@@ -104,7 +105,7 @@ impl OfferCoverage<'_> {
         let state = (self.cache, self.ledger);
         let slots = self.slots.iter().filter_map(|slot| {
             let agent = state.0.agents.get(&slot.agent)?;
-            let fits = |member: &ColocatedRequest<'_>| slot.fits(state, unit, member, self.now_ms);
+            let fits = |member: &ColocatedRequest<'_>| slot.fits(state, unit, member, self.now);
             PackingSlot::new(agent, slot.capacity.left.without_ports(), &members, fits)
         });
         let packed = pack(&members, &Vec::from_iter(slots));
@@ -129,7 +130,7 @@ impl OfferCoverage<'_> {
             left.retain(|(at, member)| {
                 let found = self.slots.iter_mut().enumerate().find(|(_, slot)| {
                     agents.get(*at).is_none_or(|agent| **agent == slot.agent)
-                        && slot.fits(state, unit, member, self.now_ms)
+                        && slot.fits(state, unit, member, self.now)
                 });
                 let Some((index, slot)) = found else {
                     return true;

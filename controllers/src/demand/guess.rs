@@ -111,7 +111,7 @@ fn largest_agent(
         .filter_map(|(_, name)| {
             let agent = view.cache.agents.get(name)?;
             let account = view.ledger.account(name);
-            if !may_offer(view.cache, framework, pool, agent, view.now_ms)
+            if !may_offer(view.cache, framework, pool, agent, view.now)
                 || account.excluding_reservation(&pool.name).is_some()
             {
                 return None;
@@ -121,7 +121,7 @@ fn largest_agent(
                     .cache
                     .reservations
                     .get(*key)
-                    .is_some_and(|reservation| reservation.expires_ms.is_some());
+                    .is_some_and(|reservation| reservation.expires_at.is_some());
                 !held.pool.is_empty() && !is_within(&pool.name, &held.pool) && !expires
             });
             let staying = view.cache.tasks_on(name).filter(|task| {

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::duration::Span;
 use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
 use manifests::resources::{CPUS, Milli, Resources};
 
@@ -12,6 +12,7 @@ use crate::ledger::Ledger;
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::{ObjectCache, ObjectDelta, VictimRank};
 use crate::queue::{SchedulingUnit, TaskClass};
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 use crate::txn;
 
@@ -23,15 +24,15 @@ const LAST_OFFERS_MAX: usize = 3;
 
 /// After a decline, a framework is not taken to want what fitted in the offer for this long. The
 /// pause doubles whenever it wastes capacity, or lets an offer expire.
-const PAUSE_MS: u64 = 60_000;
-const PAUSE_MAX_MS: u64 = 3_600_000;
+const PAUSE: Span = Span::from_mins(1);
+const PAUSE_MAX: Span = Span::from_hours(1);
 
 /// The first backoff from preemption if the demand was inferred. It grows fourfold each time.
-const BACKOFF_MS: u64 = 900_000;
-const BACKOFF_MAX_MS: u64 = 86_400_000;
+const BACKOFF: Span = Span::from_mins(15);
+const BACKOFF_MAX: Span = Span::from_hours(24);
 
 /// The first pause and backoff if the framework has said that it wants more. They double each time.
-const STATED_MS: u64 = 10_000;
+const STATED_PAUSE: Span = Span::from_secs(10);
 
 /// What an external framework has done with its offers.
 #[derive(Debug, Default)]
@@ -52,15 +53,15 @@ pub(crate) struct OfferHistory {
     /// How many offers in a row it has let expire.
     pub(super) expiries: u32,
     wasted: u32,
-    wasted_at_ms: Option<u64>,
-    backoff_until_ms: u64,
-    last_offers: VecDeque<(u64, ObjectName, Resources, OfferOutcome)>,
+    wasted_at: Option<UnixMillis>,
+    backoff_until: UnixMillis,
+    last_offers: VecDeque<(UnixMillis, ObjectName, Resources, OfferOutcome)>,
 }
 
 /// A task that a framework has launched.
 #[derive(Debug)]
 struct Launch {
-    started_ms: u64,
+    started_at: UnixMillis,
     /// Its scalars. `None` if it was pending before: such a framework shows its demand that way.
     size: Option<Resources>,
     executor: Option<ObjectKey>,
@@ -74,18 +75,18 @@ struct Declined {
     /// The gangs that fitted, together with other offers.
     gangs: Vec<TaskClass>,
     /// When its decline filter expires.
-    filter_until_ms: u64,
+    filter_until: UnixMillis,
     /// When the pause began. `None` once the framework may have new needs.
-    paused_at_ms: Option<u64>,
+    paused_at: Option<UnixMillis>,
     /// Whether the framework used the rest of the offer.
     is_remainder: bool,
 }
 
-/// Returns `first_ms` times `factor` to the power of `exponent`, at most `max_ms`.
-fn grow(first_ms: u64, factor: u64, exponent: u32, max_ms: u64) -> u64 {
-    first_ms
+/// Returns `first` times `factor` to the power of `exponent`, at most `max`.
+fn grow(first: Span, factor: u64, exponent: u32, max: Span) -> Span {
+    first
         .saturating_mul(factor.saturating_pow(exponent))
-        .min(max_ms)
+        .min(max)
 }
 
 impl OfferHistory {
@@ -94,7 +95,7 @@ impl OfferHistory {
         &mut self,
         old: Option<&CachedFramework>,
         new: &CachedFramework,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let requested = new.demand.requested.as_ref();
         let requested = requested.map_or(0, |tasks| tasks.count.unwrap_or(u32::MAX));
@@ -118,26 +119,28 @@ impl OfferHistory {
             self.end_pauses();
             self.is_revived |= is_revived;
             self.expiries = 0;
-            self.shorten_backoff(now_ms);
+            self.shorten_backoff(now);
         }
     }
 
     /// Reduces the backoff to that of a framework which has said that it wants more.
-    pub(super) fn shorten_backoff(&mut self, now_ms: u64) {
-        let stated_ms = grow(STATED_MS, 2, self.wasted.saturating_sub(1), BACKOFF_MAX_MS);
-        let since_ms = self.wasted_at_ms.unwrap_or(now_ms);
-        self.backoff_until_ms = self.backoff_until_ms.min(since_ms + stated_ms);
+    pub(super) fn shorten_backoff(&mut self, now: UnixMillis) {
+        let stated = grow(STATED_PAUSE, 2, self.wasted.saturating_sub(1), BACKOFF_MAX);
+        let since = self.wasted_at.unwrap_or(now);
+        self.backoff_until = self.backoff_until.min(since + stated);
     }
 
-    fn pause_ms(&self, first_ms: u64) -> u64 {
-        grow(first_ms, 2, self.wasted.max(self.expiries), PAUSE_MAX_MS)
+    fn pause(&self, first: Span) -> Span {
+        grow(first, 2, self.wasted.max(self.expiries), PAUSE_MAX)
     }
 
     /// Continues from the status that an earlier leader wrote.
     fn restore(&mut self, stored: &DemandStatus) {
-        let ms = |time: &Time| u64::try_from(time.0.as_millisecond()).unwrap_or(0);
         self.wasted = stored.wasted;
-        self.backoff_until_ms = stored.backoff_until.as_ref().map_or(0, ms);
+        self.backoff_until = stored
+            .backoff_until
+            .as_ref()
+            .map_or(UnixMillis::EPOCH, UnixMillis::from);
         let is_open = stored.source == Some(DemandSource::Requested);
         self.requested_left = self
             .requested_left
@@ -145,7 +148,7 @@ impl OfferHistory {
         let offers = stored.last_offers.iter().map(|past| {
             let resources = past.resources.exact().unwrap_or_default();
             (
-                ms(&past.at),
+                UnixMillis::from(&past.at),
                 past.agent.as_str().into(),
                 resources,
                 past.outcome,
@@ -177,10 +180,10 @@ impl OfferHistory {
             if self
                 .last_launch
                 .as_ref()
-                .is_none_or(|last| last.started_ms <= task.started_ms)
+                .is_none_or(|last| last.started_at <= task.started_at)
             {
                 self.last_launch = Some(Launch {
-                    started_ms: task.started_ms,
+                    started_at: task.started_at,
                     is_revocable: !VictimRank::from_task(task).non_revocable,
                     size: (!was_pending).then(|| task.charged_resources().without_ports()),
                     executor: task.executor.as_ref().map(|name| task.key.sibling(name)),
@@ -202,12 +205,10 @@ impl OfferHistory {
     }
 
     /// Whether the framework has lately declined an offer that contains these resources.
-    pub(super) fn has_seen(&self, resources: &Resources, now_ms: u64) -> bool {
-        let pause_ms = self.pause_ms(PAUSE_MS);
+    pub(super) fn has_seen(&self, resources: &Resources, now: UnixMillis) -> bool {
+        let pause = self.pause(PAUSE);
         self.declined.iter().any(|decline| {
-            decline
-                .paused_at_ms
-                .is_some_and(|at_ms| now_ms < at_ms + pause_ms)
+            decline.paused_at.is_some_and(|at| now < at + pause)
                 && decline.slot.capacity.left.contains(resources)
         })
     }
@@ -235,36 +236,35 @@ impl OfferHistory {
         Some(sum_scalars(executor.into_iter().chain([launch.size.as_ref()?])).into_regular())
     }
 
-    /// Records how an offer ended. Its decline filter lasts until `filter_until_ms`.
+    /// Records how an offer ended. Its decline filter lasts until `filter_until`.
     pub(crate) fn record_outcome(
         &mut self,
         offer: &TrackedOffer,
         outcome: OfferOutcome,
-        filter_until_ms: u64,
-        now_ms: u64,
+        filter_until: UnixMillis,
+        now: UnixMillis,
     ) {
         if self.last_offers.len() == LAST_OFFERS_MAX {
             self.last_offers.pop_front();
         }
         let agent = offer.target.agent.clone();
         let resources = offer.resources.without_ports();
-        self.last_offers
-            .push_back((now_ms, agent, resources, outcome));
+        self.last_offers.push_back((now, agent, resources, outcome));
         self.expiries = match outcome {
             OfferOutcome::Expired => self.expiries.saturating_add(1),
             OfferOutcome::Rescinded => self.expiries,
             OfferOutcome::Accepted | OfferOutcome::Declined => 0,
         };
         // The offers of one preemption count once.
-        let counts = offer.was_freed
-            && self
-                .wasted_at_ms
-                .is_none_or(|at_ms| at_ms < offer.created_ms);
+        let counts = offer.was_freed && self.wasted_at.is_none_or(|at| at < offer.created_at);
         match outcome {
-            OfferOutcome::Accepted if counts => (self.wasted, self.backoff_until_ms) = (0, 0),
+            OfferOutcome::Accepted if counts => {
+                self.wasted = 0;
+                self.backoff_until = UnixMillis::EPOCH;
+            }
             OfferOutcome::Declined | OfferOutcome::Expired => {
                 if counts {
-                    self.back_off(now_ms);
+                    self.back_off(now);
                 }
                 let gangs = offer
                     .fitting
@@ -273,8 +273,8 @@ impl OfferHistory {
                 self.record_declined(Declined {
                     slot: OfferedSlot::new(offer, &offer.resources),
                     gangs: gangs.cloned().collect(),
-                    filter_until_ms,
-                    paused_at_ms: Some(now_ms),
+                    filter_until,
+                    paused_at: Some(now),
                     is_remainder: false,
                 });
             }
@@ -287,8 +287,8 @@ impl OfferHistory {
         self.record_declined(Declined {
             slot: OfferedSlot::new(offer, remainder),
             gangs: Vec::new(),
-            filter_until_ms: offer.filter_until_ms,
-            paused_at_ms: self.last_offers.back().map(|(at_ms, ..)| *at_ms),
+            filter_until: offer.filter_until,
+            paused_at: self.last_offers.back().map(|(at, ..)| *at),
             is_remainder: true,
         });
     }
@@ -301,7 +301,7 @@ impl OfferHistory {
                 .capacity
                 .left
                 .contains(&old.slot.capacity.left.without_ports())
-                && old.filter_until_ms <= new.filter_until_ms
+                && old.filter_until <= new.filter_until
                 && old.gangs.iter().all(|gang| new.gangs.contains(gang));
             // A task may fit only on the agent of the old one.
             !is_replaced || !is_full && old.slot.agent != new.slot.agent
@@ -312,15 +312,15 @@ impl OfferHistory {
         self.declined.push_back(new);
     }
 
-    fn back_off(&mut self, now_ms: u64) {
-        let (first_ms, factor) = if self.is_stated {
-            (STATED_MS, 2)
+    fn back_off(&mut self, now: UnixMillis) {
+        let (first, factor) = if self.is_stated {
+            (STATED_PAUSE, 2)
         } else {
-            (BACKOFF_MS, 4)
+            (BACKOFF, 4)
         };
-        self.backoff_until_ms = now_ms + grow(first_ms, factor, self.wasted, BACKOFF_MAX_MS);
+        self.backoff_until = now + grow(first, factor, self.wasted, BACKOFF_MAX);
         self.wasted = self.wasted.saturating_add(1);
-        self.wasted_at_ms = Some(now_ms);
+        self.wasted_at = Some(now);
     }
 
     /// Lets declined offers count only while their filters last, because the framework may want
@@ -328,26 +328,26 @@ impl OfferHistory {
     fn end_pauses(&mut self) {
         self.declined
             .iter_mut()
-            .for_each(|decline| decline.paused_at_ms = None);
+            .for_each(|decline| decline.paused_at = None);
     }
 
     /// Returns until when the framework is not taken to want this task, because it has declined
     /// resources that would fit it. `is_stated` says that it has said that it wants the task.
-    pub(super) fn paused_until_ms(
+    pub(super) fn paused_until(
         &self,
         state: (&ObjectCache, &Ledger),
         unit: &SchedulingUnit,
         is_stated: bool,
-    ) -> u64 {
-        let pause_ms = self.pause_ms(if is_stated { STATED_MS } else { PAUSE_MS });
+    ) -> UnixMillis {
+        let pause = self.pause(if is_stated { STATED_PAUSE } else { PAUSE });
         let ends = self.fitting(state, unit).map(|decline| {
             if is_stated && decline.is_remainder {
-                return decline.filter_until_ms;
+                return decline.filter_until;
             }
-            let pause_end_ms = decline.paused_at_ms.map_or(0, |at_ms| at_ms + pause_ms);
-            decline.filter_until_ms.max(pause_end_ms)
+            let pause_end = decline.paused_at.map_or(UnixMillis::EPOCH, |at| at + pause);
+            decline.filter_until.max(pause_end)
         });
-        ends.max().unwrap_or(0)
+        ends.max().unwrap_or(UnixMillis::EPOCH)
     }
 
     /// Whether the framework has declined a whole offer that fits the task, and has done nothing
@@ -358,7 +358,7 @@ impl OfferHistory {
         unit: &SchedulingUnit,
     ) -> bool {
         self.fitting(state, unit)
-            .any(|decline| decline.paused_at_ms.is_some() && !decline.is_remainder)
+            .any(|decline| decline.paused_at.is_some() && !decline.is_remainder)
     }
 
     fn fitting(
@@ -370,16 +370,14 @@ impl OfferHistory {
         self.declined
             .iter()
             .filter(move |decline| match &members[..] {
-                [only] => decline
-                    .slot
-                    .fits(state, unit, only, decline.filter_until_ms),
+                [only] => decline.slot.fits(state, unit, only, decline.filter_until),
                 _ => decline.gangs.contains(&unit.class),
             })
     }
 
     /// Returns until when no task is preempted for the framework.
-    pub(super) fn backoff_until_ms(&self) -> u64 {
-        self.backoff_until_ms
+    pub(super) fn backoff_until(&self) -> UnixMillis {
+        self.backoff_until
     }
 
     /// Returns the latest offers that have ended, oldest first.
@@ -387,8 +385,8 @@ impl OfferHistory {
         let offers = self
             .last_offers
             .iter()
-            .map(|(at_ms, agent, resources, outcome)| PastOffer {
-                at: txn::condition_time(*at_ms),
+            .map(|(at, agent, resources, outcome)| PastOffer {
+                at: txn::condition_time(*at),
                 agent: agent.to_string(),
                 resources: resources.to_list(),
                 outcome: *outcome,
@@ -397,11 +395,11 @@ impl OfferHistory {
     }
 
     /// Returns the part of `status.demand` that describes the backoff.
-    pub(super) fn status(&self, now_ms: u64) -> DemandStatus {
+    pub(super) fn status(&self, now: UnixMillis) -> DemandStatus {
         DemandStatus {
             wasted: self.wasted,
-            backoff_until: (now_ms < self.backoff_until_ms)
-                .then(|| txn::condition_time(self.backoff_until_ms)),
+            backoff_until: (now < self.backoff_until)
+                .then(|| txn::condition_time(self.backoff_until)),
             ..DemandStatus::default()
         }
     }

@@ -27,6 +27,7 @@ use crate::model::{
 };
 use crate::preempt::may_preempt;
 use crate::queue::{SchedulingUnit, TaskClass};
+use crate::time::UnixMillis;
 use crate::tracked_offers::size::is_within_demand;
 
 /// Maximum number of placeholders of one framework, and of the waiting units of one of its classes.
@@ -47,7 +48,7 @@ pub(super) struct Inference<'a> {
     /// Whether one of those offers fits a task that it wants.
     is_offered: bool,
     /// The earliest time at which the result changes by itself.
-    timer_ms: Option<u64>,
+    timer_at: Option<UnixMillis>,
 }
 
 /// Returns what the framework waits for. `nominated` are its placeholders for which tasks are
@@ -78,7 +79,7 @@ pub(super) fn wanted(
         history.requested_left = 0;
     }
     if !history.is_stated && !view.queue.pending_classes(&framework.key).is_empty() {
-        history.shorten_backoff(view.now_ms);
+        history.shorten_backoff(view.now);
     }
     let mut inference = Inference {
         view,
@@ -87,7 +88,7 @@ pub(super) fn wanted(
         pools,
         coverage: coverage(view, framework),
         is_offered: false,
-        timer_ms: None,
+        timer_at: None,
     };
     let pending = inference.pending(demand.next_class);
     let stated = match pending {
@@ -105,9 +106,9 @@ pub(super) fn wanted(
         demand.source
     };
     let found = stated.or_else(|| inference.inferred(frozen, nominated.len(), last));
-    let may_preempt = !inference.is_before(inference.history.backoff_until_ms());
+    let may_preempt = !inference.is_before(inference.history.backoff_until());
     let Inference {
-        timer_ms,
+        timer_at,
         is_offered,
         ..
     } = inference;
@@ -119,7 +120,7 @@ pub(super) fn wanted(
         pending,
         source,
         is_offered,
-        timer_ms,
+        timer_at,
     }
 }
 
@@ -132,7 +133,7 @@ fn coverage<'a>(view: &DemandView<'a>, framework: &CachedFramework) -> OfferCove
         slots: charged
             .map(|offer| OfferedSlot::new(offer, &offer.charged))
             .collect(),
-        now_ms: view.now_ms,
+        now: view.now,
     }
 }
 
@@ -210,7 +211,7 @@ impl Inference<'_> {
         ];
         // Going back to the smaller guess gives up the wait for an agent. Only evictions are worth
         // that.
-        let may_evict = self.history.backoff_until_ms() <= self.view.now_ms
+        let may_evict = self.history.backoff_until() <= self.view.now
             && self
                 .pools
                 .iter()
@@ -304,14 +305,14 @@ impl Inference<'_> {
 
     pub(super) fn is_paused(&mut self, unit: &SchedulingUnit, is_stated: bool) -> bool {
         let state = (self.view.cache, self.view.ledger);
-        self.is_before(self.history.paused_until_ms(state, unit, is_stated))
+        self.is_before(self.history.paused_until(state, unit, is_stated))
     }
 
     /// Whether that time is yet to come. If so, the demand is updated then.
-    pub(super) fn is_before(&mut self, at_ms: u64) -> bool {
-        let is_before = self.view.now_ms < at_ms;
+    pub(super) fn is_before(&mut self, at: UnixMillis) -> bool {
+        let is_before = self.view.now < at;
         if is_before {
-            self.timer_ms = Some(self.timer_ms.map_or(at_ms, |known| known.min(at_ms)));
+            self.timer_at = Some(self.timer_at.map_or(at, |known| known.min(at)));
         }
         is_before
     }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::DemandSource;
 
 use super::OwnerDemand;
@@ -41,7 +42,8 @@ impl Inference<'_> {
         let classes = due
             .map(|class| ((*class).clone(), self.class_demand(class)))
             .collect();
-        let has_more = first + count < all.len() && self.is_before(self.view.now_ms + 1);
+        let has_more =
+            first + count < all.len() && self.is_before(self.view.now + Span::from_ms(1));
         let slots = self.coverage.slots.drain(..);
         let fitting =
             slots.filter_map(|mut slot| Some((slot.capacity.offers.pop()?, slot.classes)));

@@ -14,6 +14,7 @@ use crate::model::{Cacheable, CachedMeta, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
+use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 
 /// The state that an update of the demands reads and changes.
@@ -25,7 +26,7 @@ pub(crate) struct DemandContext<'a> {
     pub shares: &'a mut Shares,
     pub offers: &'a mut OfferIndex,
     pub preemptor: &'a mut Preemptor,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 /// The state from which one demand is computed.
@@ -37,7 +38,7 @@ pub(super) struct DemandView<'a> {
     pub(super) shares: &'a Shares,
     pub(super) offers: &'a OfferIndex,
     pub(super) fair_shares: &'a FairShares,
-    pub(super) now_ms: u64,
+    pub(super) now: UnixMillis,
 }
 
 /// What a framework or reservation waits for.
@@ -52,7 +53,7 @@ pub(super) struct Wanted {
     pub(super) may_preempt: bool,
     pub(super) source: Option<DemandSource>,
     /// When this changes by itself.
-    pub(super) timer_ms: Option<u64>,
+    pub(super) timer_at: Option<UnixMillis>,
 }
 
 impl Wanted {
@@ -69,8 +70,12 @@ impl Wanted {
 
 /// Returns a pending task that requests these resources and has no other requirements.
 pub(super) fn template(resources: Resources) -> CachedTask {
-    static EMPTY: LazyLock<CachedTask> =
-        LazyLock::new(|| CachedTask::parse(kinds::Task::new("", kinds::TaskSpec::default()), 0));
+    static EMPTY: LazyLock<CachedTask> = LazyLock::new(|| {
+        CachedTask::parse(
+            kinds::Task::new("", kinds::TaskSpec::default()),
+            UnixMillis::EPOCH,
+        )
+    });
     let mut task = EMPTY.clone();
     let shape = Arc::make_mut(&mut task.shape);
     (shape.resources, shape.required_abilities) = (resources, Default::default());
@@ -86,7 +91,7 @@ impl DemandContext<'_> {
             shares: self.shares,
             offers: self.offers,
             fair_shares,
-            now_ms: self.now_ms,
+            now: self.now,
         }
     }
 }
@@ -99,7 +104,7 @@ impl Demands {
     ) -> Vec<ObjectDelta<CachedTask>> {
         let mut deltas = Vec::new();
         self.outdated.append(&mut context.queue.grown_externals);
-        for owner in self.take_due(context.now_ms) {
+        for owner in self.take_due(context.now) {
             let Some(demand) = self.entries.get_mut(&owner) else {
                 continue;
             };
@@ -116,7 +121,7 @@ impl Demands {
             let mut wanted = wanted.unwrap_or_default();
             let pending = wanted.pending.take();
             let may_preempt = wanted.may_preempt;
-            self.timer_ms = self.timer_ms.into_iter().chain(wanted.timer_ms).min();
+            self.timer_at = self.timer_at.into_iter().chain(wanted.timer_at).min();
             demand.replace_placeholders(context, &owner, wanted, &mut deltas);
             let has_changed = demand.apply_pending(context, &owner, pending, may_preempt);
             self.has_changed_queue |= has_changed;
@@ -177,13 +182,13 @@ impl OwnerDemand {
         let found = found
             .as_deref()
             .filter(|reservation| reservation::lacks_agents(reservation));
-        let timer_ms = self
+        let timer_at = self
             .reservation
-            .update_hold(owner, found, context.ledger, context.now_ms);
+            .update_hold(owner, found, context.ledger, context.now);
         let found = found?;
-        if timer_ms.is_some() {
+        if timer_at.is_some() {
             return Some(Wanted {
-                timer_ms,
+                timer_at,
                 ..Wanted::default()
             });
         }
@@ -203,14 +208,14 @@ impl OwnerDemand {
 
     /// Returns when the wait began. As with a queue of tasks, it goes on while the framework uses
     /// what it gets. It begins again with a new guess.
-    fn update_wait(&mut self, wanted: &Wanted, now_ms: u64) -> u64 {
+    fn update_wait(&mut self, wanted: &Wanted, now: UnixMillis) -> UnixMillis {
         let is_waiting = wanted.is_offered || !wanted.tasks.is_empty();
         let guess = wanted.source.filter(|source| is_guess(*source));
         let known = self
             .since
             .filter(|(_, known)| guess.is_none() || guess == *known);
-        self.since = is_waiting.then(|| known.unwrap_or((now_ms, guess)));
-        self.since.map_or(now_ms, |(since_ms, _)| since_ms)
+        self.since = is_waiting.then(|| known.unwrap_or((now, guess)));
+        self.since.map_or(now, |(since, _)| since)
     }
 
     /// Keeps the placeholders that are still wanted, the nominated ones first, and adds the rest.
@@ -226,12 +231,12 @@ impl OwnerDemand {
             queue,
             shares,
             preemptor,
-            now_ms,
+            now,
             ..
         } = context;
         let known = deltas.len();
         let is_queued = |task: &CachedTask| queue.position(&task.key).is_some();
-        let since_ms = self.update_wait(&wanted, *now_ms);
+        let since = self.update_wait(&wanted, *now);
         self.placeholders
             .sort_by_key(|task| !preemptor.is_nominated(&task.key));
         for old in self
@@ -252,18 +257,18 @@ impl OwnerDemand {
                 "framework/"
             };
             let key = owner.sibling(&format_smolstr!("{prefix}{}/{}", owner.name, self.sequence));
-            let created_ms = Some(like.meta.created_ms)
-                .filter(|at_ms| *at_ms > 0)
-                .unwrap_or(since_ms);
+            let created_at = Some(like.meta.created_at)
+                .filter(|at| *at > UnixMillis::EPOCH)
+                .unwrap_or(since);
             let new = cache.add_placeholder(CachedTask {
                 meta: CachedMeta {
                     uid: key.to_string(),
-                    created_ms,
+                    created_at,
                     ..CachedMeta::default()
                 },
                 key,
                 framework: owner.clone(),
-                queued_us: i64::try_from(created_ms.saturating_mul(1_000)).unwrap_or(i64::MAX),
+                queued_us: i64::try_from(created_at.ms().saturating_mul(1_000)).unwrap_or(i64::MAX),
                 never_preempts: !wanted.may_preempt,
                 is_guess: wanted.source.is_some_and(is_guess),
 
@@ -279,7 +284,7 @@ impl OwnerDemand {
             preemptor.forget_failures(owner);
         }
         for delta in &deltas[known..] {
-            queue.observe(cache, delta, *now_ms);
+            queue.observe(cache, delta, *now);
         }
         self.source = if self.placeholders.is_empty() {
             None

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Toleration;
+use manifests::duration::Span;
 use manifests::kinds::{self, Constraint, ConstraintOperator};
 use manifests::resources::Resources;
 
@@ -19,10 +20,11 @@ use crate::model::{
 };
 use crate::preempt::may_preempt;
 use crate::select::is_critical_daemon;
+use crate::time::UnixMillis;
 
 /// How long capacity is held for the reconciler, and how long the reservation then has no
 /// placeholder if the reconciler did not take it.
-const HOLD_MS: u64 = 5_000;
+const HOLD_DURATION: Span = Span::from_secs(5);
 
 /// Number of agents that are compared for an exclusive reservation, least loaded first.
 const AGENTS_MAX: usize = 256;
@@ -33,7 +35,7 @@ pub(super) struct ReservationWait {
     /// The agent that holds capacity for it.
     held_on: Option<ObjectName>,
     /// When that hold began, and the number of agents that the reservation had then.
-    held_since: Option<(u64, usize)>,
+    held_since: Option<(UnixMillis, usize)>,
     /// The agent that an exclusive reservation waits for.
     target: Option<ObjectName>,
 }
@@ -72,7 +74,7 @@ pub(super) fn framework(owner: &ObjectKey, reservation: &CachedReservation) -> C
     };
     CachedFramework {
         key: owner.clone(),
-        ..CachedFramework::parse(kinds::Framework::new("", spec), 0)
+        ..CachedFramework::parse(kinds::Framework::new("", spec), UnixMillis::EPOCH)
     }
 }
 
@@ -130,24 +132,24 @@ impl ReservationWait {
         owner: &ObjectKey,
         reservation: Option<&CachedReservation>,
         ledger: &mut Ledger,
-        now_ms: u64,
-    ) -> Option<u64> {
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
         let agents = reservation.map(|reservation| reservation.status.agents.len());
         if self.held_on.is_some() && self.held_since.is_none() {
-            self.held_since = agents.map(|agents| (now_ms, agents));
+            self.held_since = agents.map(|agents| (now, agents));
         }
         self.held_since
             .take_if(|(_, before)| Some(*before) != agents);
         let ends = self
             .held_since
-            .map(|(at_ms, _)| [at_ms + HOLD_MS, at_ms + 2 * HOLD_MS]);
+            .map(|(at, _)| [at + HOLD_DURATION, at + HOLD_DURATION * 2]);
         if let Some(agent) = self
             .held_on
-            .take_if(|_| ends.is_none_or(|[end_ms, _]| end_ms <= now_ms))
+            .take_if(|_| ends.is_none_or(|[end, _]| end <= now))
         {
             ledger.set_hold(&agent, &reservation_hold(owner), None);
         }
-        ends?.into_iter().find(|end_ms| now_ms < *end_ms)
+        ends?.into_iter().find(|end| now < *end)
     }
 
     /// Returns what the reservation waits for.
@@ -188,7 +190,7 @@ impl ReservationWait {
         if !guarantees.admit(self.target.as_deref().unwrap_or_default()) {
             shape.rules.get_or_insert_default().takes_guarantees = true;
         }
-        task.meta.created_ms = reservation.meta.created_ms;
+        task.meta.created_at = reservation.meta.created_at;
         Wanted {
             tasks: vec![Arc::new(task)],
             may_preempt,

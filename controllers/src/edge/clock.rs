@@ -3,17 +3,21 @@
 
 use std::time::Instant;
 
+use manifests::duration::Span;
+
+use crate::time::UnixMillis;
+
 /// Maximum difference between this clock and the wall clock. A synchronised clock drifts less, so a
 /// larger difference means that the wall clock was stepped. The controller run then ends, and the
 /// next run recomputes all deadlines.
-const MAX_SKEW_MS: u64 = 1_000;
+const MAX_SKEW: Span = Span::from_secs(1);
 
 /// A monotonic clock anchored to the wall-clock time at the start of a controller run.
 #[derive(Clone, Debug)]
 pub(super) struct MonotonicClock {
     started: Instant,
-    /// Wall-clock time at `started`, in Unix milliseconds.
-    started_ms: u64,
+    /// Wall-clock time at `started`.
+    started_at: UnixMillis,
 }
 
 impl MonotonicClock {
@@ -21,33 +25,33 @@ impl MonotonicClock {
     pub(super) fn start() -> Self {
         Self {
             started: monotonic_now(),
-            started_ms: wall_ms(),
+            started_at: wall_now(),
         }
     }
 
-    /// Returns a clock that behaves as if the wall clock had been set back by `by_ms` since it
+    /// Returns a clock that behaves as if the wall clock had been set back by `by` since it
     /// started.
     #[cfg(test)]
-    pub(super) fn ahead_of_wall_clock(by_ms: u64) -> Self {
+    pub(super) fn ahead_of_wall_clock(by: Span) -> Self {
         let clock = Self::start();
         Self {
-            started_ms: clock.started_ms + by_ms,
+            started_at: clock.started_at + by,
             ..clock
         }
     }
 
-    /// Returns the time in Unix milliseconds.
-    pub(super) fn now_ms(&self) -> u64 {
+    /// Returns the time.
+    pub(super) fn now(&self) -> UnixMillis {
         let passed = monotonic_now()
             .saturating_duration_since(self.started)
             .as_millis();
-        let passed_ms = u64::try_from(passed).unwrap_or(u64::MAX);
-        self.started_ms.saturating_add(passed_ms)
+        let passed = Span::from_ms(u64::try_from(passed).unwrap_or(u64::MAX));
+        self.started_at.saturating_add(passed)
     }
 
     /// Whether the wall clock was stepped, or the host was suspended, since this clock was started.
     pub(super) fn was_stepped(&self) -> bool {
-        self.now_ms().abs_diff(wall_ms()) > MAX_SKEW_MS
+        self.now().abs_diff(wall_now()) > MAX_SKEW
     }
 }
 
@@ -57,9 +61,9 @@ pub(super) fn wall_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
-/// Returns the wall-clock time in Unix milliseconds.
-pub(super) fn wall_ms() -> u64 {
-    u64::try_from(wall_time().as_millisecond()).unwrap_or(0)
+/// Returns the wall-clock time.
+pub(super) fn wall_now() -> UnixMillis {
+    UnixMillis::from_timestamp(wall_time())
 }
 
 #[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
@@ -74,6 +78,6 @@ mod tests {
     #[test]
     fn detects_a_stepped_wall_clock() {
         assert!(!MonotonicClock::start().was_stepped());
-        assert!(MonotonicClock::ahead_of_wall_clock(7_200_000).was_stepped());
+        assert!(MonotonicClock::ahead_of_wall_clock(Span::from_ms(7_200_000)).was_stepped());
     }
 }

@@ -8,7 +8,7 @@ use kube::api::ListParams;
 use kube::{Client, Error};
 use manifests::bundle::TransactionOperation;
 
-use super::clock::wall_ms;
+use super::clock::wall_now;
 use super::fence::Fence;
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
@@ -30,7 +30,7 @@ pub(super) async fn sweep(client: Client, fence: Fence, request_id: impl Fn(u64)
     loop {
         match list_event_ages(&client).await {
             Ok(events) => {
-                for batch in delete_expired(events, wall_ms()).chunks(BATCH_SIZE) {
+                for batch in delete_expired(events, wall_now().ms()).chunks(BATCH_SIZE) {
                     if delete(&client, &fence, &request_id, &mut number, batch.to_vec()).await
                         == Err(Deposed)
                     {

@@ -8,12 +8,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::core::ControllerCore;
 use crate::model::ObjectKey;
+use crate::time::UnixMillis;
 
 /// Further reviews wait in their requests.
 pub(super) const REVIEWS_MAX: usize = 64;
 
 /// Is called with the core and the time.
-pub(super) type QueuedReview = Box<dyn FnOnce(&mut ControllerCore, u64) + Send>;
+pub(super) type QueuedReview = Box<dyn FnOnce(&mut ControllerCore, UnixMillis) + Send>;
 
 /// The way to whichever run of the controllers is current. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +30,7 @@ impl ReviewInbox {
     pub fn review(&self, review: LaunchReview) -> BoxFuture<'static, LaunchVerdict> {
         let verdict = self
             .clone()
-            .call(|core, now_ms| core.review_launch(review, now_ms));
+            .call(|core, now| core.review_launch(review, now));
         Box::pin(async move { verdict.await.unwrap_or(LaunchVerdict::Unavailable) })
     }
 
@@ -45,14 +46,14 @@ impl ReviewInbox {
         Box::pin(async move {
             let _turn = Arc::clone(&inbox.scoring).lock_owned().await;
             inbox
-                .call(move |core, now_ms| core.score_offers(&key, now_ms))
+                .call(move |core, now| core.score_offers(&key, now))
                 .await?
         })
     }
 
     async fn call<T: Send + 'static>(
         self,
-        run: impl FnOnce(&mut ControllerCore, u64) -> T + Send + 'static,
+        run: impl FnOnce(&mut ControllerCore, UnixMillis) -> T + Send + 'static,
     ) -> Option<T> {
         let sender = self
             .sender
@@ -61,7 +62,7 @@ impl ReviewInbox {
             .clone()?;
         let (respond, response) = oneshot::channel();
         // If a review has timed out, its offer is rescinded like that of any accept that never commits.
-        let queued: QueuedReview = Box::new(|core, now_ms| _ = respond.send(run(core, now_ms)));
+        let queued: QueuedReview = Box::new(|core, now| _ = respond.send(run(core, now)));
         sender.send(queued).await.ok()?;
         response.await.ok()
     }

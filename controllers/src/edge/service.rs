@@ -9,6 +9,7 @@ use client::ObjectWatcher;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kube::Client;
+use manifests::duration::Span;
 use manifests::kinds::Task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,6 +25,7 @@ use crate::effect::{BatchId, Effect};
 use crate::event::Event;
 use crate::model::{Cacheable, OwnerRef};
 use crate::object_cache::{KindVisitor, ListWatchEvent, WatchedEvent, follow_all};
+use crate::time::UnixMillis;
 use crate::write_operation::WriteOperation;
 
 /// Capacity of the core's event channel, sized for a burst of tasks. When it is full, the watches
@@ -160,7 +162,7 @@ async fn run_once(
     let epoch = options.epoch;
     // Distinguishes the offers and request ids of this controller run from those of other runs.
     let run_id = wall_time().as_nanosecond().unsigned_abs();
-    let now = crate::txn::format_micro_time(clock.now_ms());
+    let now = crate::txn::format_micro_time(clock.now());
     let request_id = request_id(run_id, epoch, BatchId(0));
     let acquired = tokio::select! {
         () = shutdown.cancelled() => return Ok(ControllerExit::Stopped),
@@ -235,12 +237,12 @@ impl ControllerLoop {
     }
 
     async fn run(&mut self, shutdown: &CancellationToken) -> Result<ControllerExit, Error> {
-        let mut wake_ms: Option<u64> = None;
-        let mut loading_since_ms = Some(self.clock.now_ms());
+        let mut wake_at: Option<UnixMillis> = None;
+        let mut loading_since = Some(self.clock.now());
         let mut batch = Vec::with_capacity(EVENTS_PER_STEP);
         loop {
             let mut first_review = None;
-            let timer = sleep_until(wake_ms, &self.clock);
+            let timer = sleep_until(wake_at, &self.clock);
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(ControllerExit::Stopped),
@@ -255,31 +257,31 @@ impl ControllerLoop {
                 Some(review) = self.reviews.recv() => first_review = Some(review),
                 () = timer => batch.push(Event::Tick),
             }
-            if loading_since_ms.is_some() && batch.len() == EVENTS_PER_STEP {
+            if loading_since.is_some() && batch.len() == EVENTS_PER_STEP {
                 // A watch that has waited for the inbox parses its next page meanwhile.
                 watch::yield_to_woken().await;
             }
             if self.clock.was_stepped() {
                 return Ok(ControllerExit::ClockStepped);
             }
-            let now_ms = self.clock.now_ms();
+            let now = self.clock.now();
             for event in batch.drain(..) {
-                self.core.handle(event, now_ms);
+                self.core.handle(event, now.ms());
             }
             // A stream of events must not keep reviews waiting.
             let queued = std::iter::from_fn(|| self.reviews.try_recv().ok());
             let reviews = first_review.into_iter().chain(queued).take(REVIEWS_MAX);
             for review in Vec::from_iter(reviews) {
-                review(&mut self.core, now_ms);
+                review(&mut self.core, now);
             }
-            let step = self.core.step(now_ms);
-            if self.core.is_synced(now_ms) {
+            let step = self.core.step(now.ms());
+            if self.core.is_synced(now) {
                 (self.options.on_step)();
-                if let Some(since_ms) = loading_since_ms.take() {
-                    self.start_cleanup(Duration::from_millis(now_ms - since_ms));
+                if let Some(since) = loading_since.take() {
+                    self.start_cleanup((now - since).as_duration());
                 }
             }
-            wake_ms = step.wake_ms;
+            wake_at = step.wake_ms.map(UnixMillis::from_ms);
             for effect in step.effects {
                 self.perform(effect);
             }
@@ -310,10 +312,8 @@ impl ControllerLoop {
             Effect::VerifyOwners(owners) => self.verify(owners),
             Effect::PurgeNamespace(namespace) => self.purge_namespace(namespace),
             // Cannot fail: the heartbeat poller outlives this loop.
-            Effect::SetHeartbeatInterval(every_ms) => {
-                _ = self
-                    .heartbeat_interval
-                    .send(Duration::from_millis(every_ms))
+            Effect::SetHeartbeatInterval(interval) => {
+                _ = self.heartbeat_interval.send(interval.as_duration())
             }
         }
     }
@@ -402,12 +402,12 @@ fn request_id(run: u128, epoch: u64, batch: BatchId) -> String {
     )
 }
 
-async fn sleep_until(wake_ms: Option<u64>, clock: &MonotonicClock) {
-    match wake_ms {
+async fn sleep_until(wake_at: Option<UnixMillis>, clock: &MonotonicClock) {
+    match wake_at {
         // Sleep at least 1 ms, so that an overdue timer cannot cause a busy loop.
         Some(at) => {
-            let delay_ms = at.saturating_sub(clock.now_ms()).max(1);
-            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            let delay = at.saturating_since(clock.now()).max(Span::from_ms(1));
+            tokio::time::sleep(delay.as_duration()).await;
         }
         None => std::future::pending().await,
     }

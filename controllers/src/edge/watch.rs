@@ -65,7 +65,7 @@ pub(super) async fn watch_tasks(client: Client, inbox: Inbox, clock: MonotonicCl
             if let ListWatchUpdate::Item(json) = &update
                 && let Some(parser) = &mut list
             {
-                let task = parser.parse(json, clock.now_ms())?;
+                let task = parser.parse(json, clock.now())?;
                 return Ok(Event::ListedTask(Box::new(task)));
             }
             list = matches!(update, ListWatchUpdate::Reset).then(TaskListParser::new);

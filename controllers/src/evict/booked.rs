@@ -1,5 +1,6 @@
 //! Which tasks are evicted for the start of a reservation, and what the others leave.
 
+use manifests::duration::Span;
 use manifests::kinds::PlannedAgent;
 use manifests::resources::Resources;
 
@@ -8,10 +9,11 @@ use crate::ledger::{AgentAccount, Booking};
 use crate::model::{CachedReservation, CachedTask, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::select::is_critical_daemon;
+use crate::time::UnixMillis;
 
 /// A task that started this shortly before its agent was planned counts as a later one. The clocks of
 /// the servers and the agent differ, and an offer may have been accepted meanwhile.
-const SKEW_MS: u64 = 10_000;
+const SKEW: Span = Span::from_secs(10);
 
 impl CachedReservation {
     /// Whether it may evict the task even if that ran before the agent was planned.
@@ -19,21 +21,21 @@ impl CachedReservation {
         task.is_revocable() || self.drain && restarts_elsewhere(task)
     }
 
-    /// Whether the task is evicted if it is in the way at `start_ms`: it started after the agent was
+    /// Whether the task is evicted if it is in the way at `start`: it started after the agent was
     /// planned, or was counted on to be gone.
     pub(crate) fn may_evict(
         &self,
         task: &CachedTask,
         planned: &PlannedAgent,
-        start_ms: u64,
+        start: UnixMillis,
     ) -> bool {
-        let planned_ms = u64::try_from(planned.since.0.as_millisecond()).unwrap_or(0);
-        let is_later = planned_ms <= task.started_ms.saturating_add(SKEW_MS);
+        let planned_at = UnixMillis::from_timestamp(planned.since.0);
+        let is_later = planned_at <= task.started_at.saturating_add(SKEW);
         !is_critical_daemon(&task.shape)
             && (is_later
                 || !task.is_active()
                 || task.is_stopping()
-                || task.deadline_ms().is_some_and(|ms| ms <= start_ms)
+                || task.deadline().is_some_and(|deadline| deadline <= start)
                 || self.may_always_evict(task))
     }
 }
@@ -59,7 +61,7 @@ pub(crate) fn reservable_at_start(
     let staying = cache.tasks_on(agent).filter(|task| {
         task.reservation.is_none()
             && task.reserved.is_empty()
-            && !reservation.may_evict(task, planned, booking.period.start_ms)
+            && !reservation.may_evict(task, planned, booking.period.start)
     });
     let used = sum_scalars(staying.map(|task| task.charged_resources()));
     account.total().saturating_sub(&used)

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::explain::{Cause, Refused};
 use manifests::feasibility::maintenance_conflict;
 use manifests::resources::{Milli, Ratio, ResourceShortfall, Resources};
@@ -17,6 +18,7 @@ use crate::placement::{
     ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, check_fit, check_suitability,
 };
 use crate::queue::SchedulingUnit;
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// Maximum number of example agents listed per reason.
@@ -98,7 +100,7 @@ impl ClosestAgent {
         account: &AgentAccount,
         request: &PlacementRequest<'_>,
         obstacle: &PlacementObstacle,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         use PlacementObstacle as Obstacle;
         let remedy = match obstacle {
@@ -153,9 +155,14 @@ impl ClosestAgent {
             name: agent.name.clone(),
             is_cordoned: *obstacle == Obstacle::Closed,
             is_booked: matches!(obstacle, Obstacle::Booked(..)),
-            is_ending: agent.ends_ms().is_some(),
+            is_ending: agent.ends_at().is_some(),
             awaits_maintenance: agent.drain.is_none()
-                && maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms).is_some(),
+                && maintenance_conflict(
+                    &agent.maintenance,
+                    request.expected_duration.map(Span::ms),
+                    now.ms(),
+                )
+                .is_some(),
         }
     }
 }
@@ -237,7 +244,7 @@ impl AgentScan {
         cache: &ObjectCache,
         allocator: &Allocator,
         budget: &mut usize,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
         let Some(member) = self.request.member() else {
             return true;
@@ -255,11 +262,10 @@ impl AgentScan {
             let without =
                 TrackedOffer::account_without(account, allocator.offers().on_agent(&agent.name));
             let without = without.filter(|account| {
-                !request.is_placeholder
-                    && check_fit(cache, agent, account, &request, now_ms).is_err()
+                !request.is_placeholder && check_fit(cache, agent, account, &request, now).is_err()
             });
             let account = without.as_ref().unwrap_or(account);
-            let Err(obstacle) = check_fit(cache, agent, account, &request, now_ms) else {
+            let Err(obstacle) = check_fit(cache, agent, account, &request, now) else {
                 self.counts.fits = self.counts.fits.saturating_add(1);
                 continue;
             };
@@ -273,7 +279,7 @@ impl AgentScan {
             } else {
                 unsuitable.unwrap_or(obstacle)
             };
-            let at = ClosestAgent::new(agent, account, &request, &obstacle, now_ms);
+            let at = ClosestAgent::new(agent, account, &request, &obstacle, now);
             if obstacle == PlacementObstacle::TooLarge {
                 self.counts
                     .record_shortage(at, &request, account.total(), TOTAL_SHORTAGE);

@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::explain::{Cause, Explanation};
 
 use crate::model::ObjectKey;
 use crate::queue::{QueuePosition, SchedulingQueue, TaskClass};
+use crate::time::UnixMillis;
 
 /// A framework and one class of its tasks.
 pub(super) type ClassKey = Arc<(ObjectKey, TaskClass)>;
@@ -27,10 +29,10 @@ pub(super) fn matches_class(
 
 /// Minimum interval between rewrites of an explanation whose causes are unchanged and only the
 /// details differ. It is shorter if few tasks are pending, since a rewrite costs a write for each.
-const REWRITE_INTERVAL_MS: u64 = 10_000;
+const REWRITE_INTERVAL: Span = Span::from_secs(10);
 
 /// How much each pending task adds to that interval.
-const REWRITE_MS_PER_TASK: u64 = 50;
+const REWRITE_TIME_PER_TASK: Span = Span::from_ms(50);
 
 /// The explanation state of one class.
 #[derive(Debug, Default)]
@@ -39,7 +41,7 @@ struct ClassState {
     /// Value of the cache change counter when the explanation was computed.
     computed_at_change: u64,
     /// The earliest time to recompute the explanation.
-    due_ms: u64,
+    due_at: UnixMillis,
     /// Whether the explanation is recomputed even if the cluster has not changed. Set if it was
     /// never computed, or if the last result was discarded.
     is_forced: bool,
@@ -55,7 +57,7 @@ pub(super) struct SharedExplanation {
     pub(super) text: Arc<Explanation>,
     /// Hash of the explanation.
     pub(super) fingerprint: u64,
-    since_ms: u64,
+    since: UnixMillis,
 }
 
 /// The explanations of all classes.
@@ -63,10 +65,10 @@ pub(super) struct SharedExplanation {
 pub(super) struct ClassExplanations {
     classes: BTreeMap<ClassKey, ClassState>,
     /// Classes to recompute even if the cluster has not changed, ordered by due time.
-    forced: BTreeSet<(u64, ClassKey)>,
+    forced: BTreeSet<(UnixMillis, ClassKey)>,
     /// Classes to recompute only if the cluster has changed, ordered by due time. This is also the
     /// order in which they were last computed.
-    computed: BTreeSet<(u64, ClassKey)>,
+    computed: BTreeSet<(UnixMillis, ClassKey)>,
     /// Classes with tasks that do not have the current explanation yet.
     outdated: BTreeSet<ClassKey>,
     last: Option<ClassKey>,
@@ -81,15 +83,15 @@ impl ClassExplanations {
         class_key: &ClassKey,
         task: &ObjectKey,
         has: Option<u64>,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         if !self.classes.contains_key(class_key) {
             let class_state = ClassState {
-                due_ms: now_ms,
+                due_at: now,
                 is_forced: true,
                 ..ClassState::default()
             };
-            self.forced.insert((now_ms, Arc::clone(class_key)));
+            self.forced.insert((now, Arc::clone(class_key)));
             self.classes.insert(Arc::clone(class_key), class_state);
         }
         let Some(class_state) = self.classes.get_mut(class_key) else {
@@ -122,7 +124,7 @@ impl ClassExplanations {
             self.outdated.remove(class_key);
         }
         if class_state.outdated.is_empty() && class_state.up_to_date.is_empty() {
-            let entry = (class_state.due_ms, Arc::clone(class_key));
+            let entry = (class_state.due_at, Arc::clone(class_key));
             self.forced.remove(&entry);
             self.computed.remove(&entry);
             self.classes.remove(class_key);
@@ -157,17 +159,17 @@ impl ClassExplanations {
     }
 
     /// Returns a class whose explanation is due, given the current change counter.
-    pub(super) fn next_due(&self, changes: u64, now_ms: u64) -> Option<ClassKey> {
+    pub(super) fn next_due(&self, changes: u64, now: UnixMillis) -> Option<ClassKey> {
         let known = self.first_stale(changes);
         let all = [self.forced.first(), known].into_iter().flatten();
-        let due = all.filter(|(at, _)| *at <= now_ms).min();
+        let due = all.filter(|(at, _)| *at <= now).min();
         due.map(|(_, class_key)| Arc::clone(class_key))
     }
 
     /// Returns the first entry of `computed` if the cluster has changed since that class was
     /// explained. Otherwise all classes in `computed` are current, because the others were
     /// explained later.
-    fn first_stale(&self, changes: u64) -> Option<&(u64, ClassKey)> {
+    fn first_stale(&self, changes: u64) -> Option<&(UnixMillis, ClassKey)> {
         let first = self.computed.first()?;
         let stamp = self
             .classes
@@ -176,55 +178,55 @@ impl ClassExplanations {
         (stamp != Some(changes)).then_some(first)
     }
 
-    /// Postpones a class to `until_ms`, because it cannot be explained yet.
-    pub(super) fn postpone(&mut self, class_key: &ClassKey, until_ms: u64) {
-        self.schedule(class_key, until_ms, None);
+    /// Postpones a class to `until`, because it cannot be explained yet.
+    pub(super) fn postpone(&mut self, class_key: &ClassKey, until: UnixMillis) {
+        self.schedule(class_key, until, None);
     }
 
     /// Stores an explanation that was computed at change count `changes`. It is not recomputed
-    /// before `next_ms`.
+    /// before `next_at`.
     pub(super) fn update(
         &mut self,
         class_key: &ClassKey,
         explanation: Explanation,
         changes: u64,
-        now_ms: u64,
-        next_ms: u64,
+        now: UnixMillis,
+        next_at: UnixMillis,
     ) {
         let Some(class_state) = self.classes.get_mut(class_key) else {
             return;
         };
-        let interval_ms = REWRITE_INTERVAL_MS.min(self.task_count * REWRITE_MS_PER_TASK);
+        let interval = REWRITE_INTERVAL.min(REWRITE_TIME_PER_TASK * self.task_count);
         let fingerprint = explanation.fingerprint();
         let before = class_state
             .explanation
             .as_ref()
             .filter(|before| before.fingerprint != fingerprint);
         if class_state.explanation.is_some() && before.is_none() {
-            self.schedule(class_key, next_ms, Some(changes));
+            self.schedule(class_key, next_at, Some(changes));
             return;
         }
         if let Some(before) = before
-            && now_ms < before.since_ms.saturating_add(interval_ms)
+            && now < before.since.saturating_add(interval)
             && causes(&before.text).eq(causes(&explanation))
         {
-            let until_ms = before.since_ms.saturating_add(interval_ms);
-            self.schedule(class_key, until_ms, None);
+            let until = before.since.saturating_add(interval);
+            self.schedule(class_key, until, None);
             return;
         }
         class_state.explanation = Some(SharedExplanation {
             text: Arc::new(explanation),
             fingerprint,
-            since_ms: now_ms,
+            since: now,
         });
         class_state.outdated.append(&mut class_state.up_to_date);
         self.outdated.insert(Arc::clone(class_key));
-        self.schedule(class_key, next_ms, Some(changes));
+        self.schedule(class_key, next_at, Some(changes));
     }
 
-    /// Schedules a recomputation at `at_ms`. If `stamp` is given, the recomputation happens only
+    /// Schedules a recomputation at `at`. If `stamp` is given, the recomputation happens only
     /// once the change counter differs from `stamp`.
-    fn schedule(&mut self, class_key: &ClassKey, at_ms: u64, stamp: Option<u64>) {
+    fn schedule(&mut self, class_key: &ClassKey, at: UnixMillis, stamp: Option<u64>) {
         let Some(class_state) = self.classes.get_mut(class_key) else {
             return;
         };
@@ -233,8 +235,8 @@ impl ClassExplanations {
         } else {
             &mut self.computed
         };
-        due_set.remove(&(class_state.due_ms, Arc::clone(class_key)));
-        class_state.due_ms = at_ms;
+        due_set.remove(&(class_state.due_at, Arc::clone(class_key)));
+        class_state.due_at = at;
         class_state.is_forced = stamp.is_none();
         class_state.computed_at_change = stamp.unwrap_or(class_state.computed_at_change);
         let due_set = if class_state.is_forced {
@@ -242,7 +244,7 @@ impl ClassExplanations {
         } else {
             &mut self.computed
         };
-        due_set.insert((at_ms, Arc::clone(class_key)));
+        due_set.insert((at, Arc::clone(class_key)));
     }
 
     /// Returns the number of classes that have tasks with an outdated explanation.
@@ -276,7 +278,7 @@ impl ClassExplanations {
 
     /// Returns the time of the next recomputation, given the current change counter. Ignores
     /// explanations that have yet to be written to tasks.
-    pub(super) fn next_ms(&self, changes: u64) -> Option<u64> {
+    pub(super) fn next_wake(&self, changes: u64) -> Option<UnixMillis> {
         let all = [self.forced.first(), self.first_stale(changes)];
         all.into_iter().flatten().map(|(at, _)| *at).min()
     }
@@ -337,26 +339,44 @@ mod tests {
         let mut class_states = ClassExplanations::default();
         let one = class_key(1);
         class_states.task_count = 1_000;
-        class_states.add_task(&one, &task("a"), None, 0);
-        class_states.add_task(&one, &task("b"), None, 0);
+        class_states.add_task(&one, &task("a"), None, UnixMillis::EPOCH);
+        class_states.add_task(&one, &task("b"), None, UnixMillis::EPOCH);
         assert_eq!(updated_tasks(&mut class_states), "", "nothing was reckoned");
-        assert_eq!(class_states.next_due(1, 0), Some(Arc::clone(&one)));
-        class_states.update(&one, explanation("x"), 1, 0, 1_000);
+        assert_eq!(
+            class_states.next_due(1, UnixMillis::EPOCH),
+            Some(Arc::clone(&one))
+        );
+        class_states.update(
+            &one,
+            explanation("x"),
+            1,
+            UnixMillis::EPOCH,
+            UnixMillis::from_ms(1_000),
+        );
         assert_eq!(updated_tasks(&mut class_states), "a:x b:x");
         let fingerprint = explanation("x").fingerprint();
-        class_states.add_task(&one, &task("b"), Some(fingerprint), 5);
-        class_states.add_task(&one, &task("c"), None, 5);
+        class_states.add_task(&one, &task("b"), Some(fingerprint), UnixMillis::from_ms(5));
+        class_states.add_task(&one, &task("c"), None, UnixMillis::from_ms(5));
         assert_eq!(updated_tasks(&mut class_states), "c:x");
         // With unchanged causes, the text is not replaced until it is ten seconds old.
-        class_states.update(&one, explanation("y"), 2, 1_000, 2_000);
-        assert_eq!(updated_tasks(&mut class_states), "");
-        assert_eq!(class_states.next_ms(2), Some(REWRITE_INTERVAL_MS));
         class_states.update(
             &one,
             explanation("y"),
             2,
-            REWRITE_INTERVAL_MS,
-            REWRITE_INTERVAL_MS + 1_000,
+            UnixMillis::from_ms(1_000),
+            UnixMillis::from_ms(2_000),
+        );
+        assert_eq!(updated_tasks(&mut class_states), "");
+        assert_eq!(
+            class_states.next_wake(2),
+            Some(UnixMillis::EPOCH + REWRITE_INTERVAL)
+        );
+        class_states.update(
+            &one,
+            explanation("y"),
+            2,
+            UnixMillis::EPOCH + REWRITE_INTERVAL,
+            UnixMillis::EPOCH + REWRITE_INTERVAL + Span::from_secs(1),
         );
         assert_eq!(updated_tasks(&mut class_states), "a:y b:y c:y");
     }
@@ -367,18 +387,33 @@ mod tests {
         let one = class_key(1);
         let two = class_key(2);
         for class_key in [&one, &two] {
-            class_states.add_task(class_key, &task("a"), None, 0);
-            class_states.update(class_key, explanation("x"), 7, 0, 1_000);
+            class_states.add_task(class_key, &task("a"), None, UnixMillis::EPOCH);
+            class_states.update(
+                class_key,
+                explanation("x"),
+                7,
+                UnixMillis::EPOCH,
+                UnixMillis::from_ms(1_000),
+            );
         }
-        assert_eq!(class_states.next_ms(7), None);
-        assert_eq!(class_states.next_due(7, u64::MAX), None);
-        assert_eq!(class_states.next_ms(8), Some(1_000));
-        class_states.update(&one, explanation("x"), 8, 1_000, 2_000);
-        assert_eq!(class_states.next_due(8, 1_000), Some(Arc::clone(&two)));
+        assert_eq!(class_states.next_wake(7), None);
+        assert_eq!(class_states.next_due(7, UnixMillis::NEVER), None);
+        assert_eq!(class_states.next_wake(8), Some(UnixMillis::from_ms(1_000)));
+        class_states.update(
+            &one,
+            explanation("x"),
+            8,
+            UnixMillis::from_ms(1_000),
+            UnixMillis::from_ms(2_000),
+        );
+        assert_eq!(
+            class_states.next_due(8, UnixMillis::from_ms(1_000)),
+            Some(Arc::clone(&two))
+        );
         class_states.remove_task(&two, &task("a"));
-        assert_eq!(class_states.next_due(8, u64::MAX), None);
-        class_states.postpone(&one, 3_000);
-        assert_eq!(class_states.next_ms(8), Some(3_000));
+        assert_eq!(class_states.next_due(8, UnixMillis::NEVER), None);
+        class_states.postpone(&one, UnixMillis::from_ms(3_000));
+        assert_eq!(class_states.next_wake(8), Some(UnixMillis::from_ms(3_000)));
         class_states.remove_task(&one, &task("a"));
         assert!(
             class_states.classes.is_empty()

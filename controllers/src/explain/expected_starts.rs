@@ -2,24 +2,26 @@
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::explain::{Explanation, PlannedRun};
 
 use crate::allocator::{Allocator, PlannedStart, StartForecast};
 use crate::model::ObjectKey;
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::queue::SchedulingQueue;
-use crate::soft_holds::LATE_END_MS;
+use crate::soft_holds::LATE_END;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The time from a change to its forecast. Most tasks are placed sooner.
-const FORECAST_DELAY_MS: u64 = 300;
+const FORECAST_DELAY: Span = Span::from_ms(300);
 
 /// The interval between the parts of one forecast.
-const STEP_INTERVAL_MS: u64 = 100;
+const STEP_INTERVAL: Span = Span::from_ms(100);
 
 /// The shortest pause between forecasts. Each agent and every ten tasks add a millisecond, since a
 /// forecast begins with a copy of their accounts.
-const FORECAST_INTERVAL_MS: u64 = 1_000;
+const FORECAST_INTERVAL: Span = Span::from_secs(1);
 
 /// A start is written again only if it has moved by more than the remaining wait divided by this.
 const TOLERANCE_DIVISOR: u64 = 50;
@@ -30,22 +32,22 @@ pub(crate) struct ExpectedStarts {
     starts: BTreeMap<ObjectKey, PlannedStart>,
     forecast: Option<Box<StartForecast>>,
     /// When the last forecast is out of date.
-    outdated_ms: Option<u64>,
+    outdated_at: Option<UnixMillis>,
     /// No work is done before this time.
-    paused_until_ms: u64,
+    paused_until: UnixMillis,
     /// Whether no forecast is made, because nothing reads it.
     pub is_disabled: bool,
 }
 
 impl ExpectedStarts {
     /// Notes a change of a task, unless it is the write of an explanation. Other changes cause a round.
-    pub(crate) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, now: UnixMillis) {
         let CacheChange::Task(delta) = change else {
             return;
         };
         let both = delta.old.as_ref().zip(delta.new.as_ref());
         if both.is_none_or(|(old, new)| old.explanation_hash == new.explanation_hash) {
-            self.invalidate(now_ms);
+            self.invalidate(now);
         }
         // Its next run, or a new task of its name, must not inherit the start.
         if delta.new.as_ref().is_none_or(|task| !task.is_pending()) {
@@ -54,18 +56,18 @@ impl ExpectedStarts {
     }
 
     /// Requests a new forecast.
-    pub(crate) fn invalidate(&mut self, now_ms: u64) {
-        let due_ms = now_ms + FORECAST_DELAY_MS;
-        self.outdated_ms = Some(self.outdated_ms.map_or(due_ms, |ms| ms.min(due_ms)));
+    pub(crate) fn invalidate(&mut self, now: UnixMillis) {
+        let due_at = now + FORECAST_DELAY;
+        self.outdated_at = Some(self.outdated_at.map_or(due_at, |known| known.min(due_at)));
     }
 
     /// Returns when [`Self::update`] has work.
-    pub(crate) fn next_ms(&self, queue: &SchedulingQueue) -> Option<u64> {
+    pub(crate) fn next_wake(&self, queue: &SchedulingQueue) -> Option<UnixMillis> {
         if self.forecast.is_some() {
-            return Some(self.paused_until_ms);
+            return Some(self.paused_until);
         }
-        let due_ms = self.outdated_ms?.max(self.paused_until_ms);
-        (!self.is_disabled && !queue.is_empty()).then_some(due_ms)
+        let due_at = self.outdated_at?.max(self.paused_until);
+        (!self.is_disabled && !queue.is_empty()).then_some(due_at)
     }
 
     /// Begins or continues a forecast, if that is due. Returns the tasks whose start has changed.
@@ -74,50 +76,50 @@ impl ExpectedStarts {
         cache: &ObjectCache,
         allocator: &Allocator,
         queue: &SchedulingQueue,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ObjectKey> {
-        self.outdated_ms.take_if(|_| queue.is_empty());
-        if self.next_ms(queue).is_none_or(|at_ms| now_ms < at_ms) {
+        self.outdated_at.take_if(|_| queue.is_empty());
+        if self.next_wake(queue).is_none_or(|at| now < at) {
             return Vec::new();
         }
         if self.forecast.is_none() {
-            self.forecast = StartForecast::begin(allocator, cache, queue, now_ms).map(Box::new);
+            self.forecast = StartForecast::begin(allocator, cache, queue, now).map(Box::new);
             // A task that fails to end in time changes no object.
-            let first_ms = self
+            let first = self
                 .forecast
                 .as_ref()
-                .and_then(|forecast| forecast.next_event_ms());
-            self.outdated_ms = first_ms.map(|ms| ms.max(now_ms).saturating_add(LATE_END_MS));
+                .and_then(|forecast| forecast.next_event());
+            self.outdated_at = first.map(|at| at.max(now).saturating_add(LATE_END));
         }
         if self
             .forecast
             .as_mut()
             .is_some_and(|forecast| !forecast.resume(cache))
         {
-            self.paused_until_ms = now_ms + STEP_INTERVAL_MS;
+            self.paused_until = now + STEP_INTERVAL;
             return Vec::new();
         }
         let done = self.forecast.take();
-        let took_ms = done
-            .as_ref()
-            .map_or(0, |forecast| now_ms.saturating_sub(forecast.began_ms));
+        let took = done.as_ref().map_or(Span::ZERO, |forecast| {
+            now.saturating_since(forecast.began_at)
+        });
         let size = (cache.agents.len() + cache.tasks.len() / 10) as u64;
-        self.paused_until_ms = now_ms + FORECAST_INTERVAL_MS.max(size + 2 * took_ms);
+        self.paused_until = now + FORECAST_INTERVAL.max(Span::from_ms(size) + took * 2);
         self.replace(
             done.map(|forecast| forecast.starts).unwrap_or_default(),
-            now_ms,
+            now,
         )
     }
 
     fn replace(
         &mut self,
         starts: BTreeMap<ObjectKey, PlannedStart>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ObjectKey> {
         let mut before = std::mem::replace(&mut self.starts, starts);
         let mut changed = Vec::new();
         for (task, new) in &mut self.starts {
-            match before.remove(task).filter(|old| is_close(old, new, now_ms)) {
+            match before.remove(task).filter(|old| is_close(old, new, now)) {
                 Some(old) => *new = old,
                 None => changed.push(task.clone()),
             }
@@ -135,20 +137,20 @@ impl ExpectedStarts {
     pub(super) fn add_to(&self, task: &ObjectKey, shared: &Explanation) -> Option<Explanation> {
         let planned = self.starts.get(task)?;
         Some(Explanation {
-            earliest_start: Some(txn::format_time(planned.start_ms)),
+            earliest_start: Some(txn::format_time(planned.start)),
             planned: Some(PlannedRun {
                 agent: planned.agent.to_string(),
-                end: planned.end_ms.map(txn::format_time),
+                end: planned.end.map(txn::format_time),
             }),
             ..shared.clone()
         })
     }
 }
 
-fn is_close(old: &PlannedStart, new: &PlannedStart, now_ms: u64) -> bool {
-    let length_ms = |start: &PlannedStart| start.end_ms.map(|ms| ms - start.start_ms);
-    let tolerance_ms = new.start_ms.saturating_sub(now_ms) / TOLERANCE_DIVISOR;
+fn is_close(old: &PlannedStart, new: &PlannedStart, now: UnixMillis) -> bool {
+    let length = |start: &PlannedStart| start.end.map(|end| end - start.start);
+    let tolerance = new.start.saturating_since(now) / TOLERANCE_DIVISOR;
     old.agent == new.agent
-        && length_ms(old) == length_ms(new)
-        && old.start_ms.abs_diff(new.start_ms) <= tolerance_ms
+        && length(old) == length(new)
+        && old.start.abs_diff(new.start) <= tolerance
 }

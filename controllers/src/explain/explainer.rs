@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use manifests::duration::Span;
 use manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
@@ -22,12 +23,13 @@ use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::preempt::Preemptor;
 use crate::queue::{QueuePosition, SchedulingQueue};
 use crate::task_events;
+use crate::time::UnixMillis;
 
 /// Delay before the first explanation. Most tasks are placed sooner.
-const INITIAL_DELAY_MS: u64 = 300;
+const INITIAL_DELAY: Span = Span::from_ms(300);
 
 /// Minimum interval between passes.
-const PASS_INTERVAL_MS: u64 = 250;
+const PASS_INTERVAL: Span = Span::from_ms(250);
 
 /// Maximum number of tasks and classes examined per pass (a few milliseconds of work). The rest
 /// wait for the next pass.
@@ -41,10 +43,10 @@ const AGENTS_MAX: usize = 4_000;
 const PLACEHOLDER_AGENTS_MAX: usize = 500;
 
 /// A task that is pending for this long gets an Event. Most waits for free capacity are shorter.
-const EVENT_DELAY_MS: u64 = 3_000;
+const EVENT_DELAY: Span = Span::from_secs(3);
 
 /// Minimum interval between recomputations for one class. It grows with the number of agents.
-const RECOMPUTE_INTERVAL_MS: u64 = 1_000;
+const RECOMPUTE_INTERVAL: Span = Span::from_secs(1);
 
 /// The recomputation interval grows by 1 ms per this many agents, so 50,000 agents add 10 s.
 const AGENTS_PER_MS: u64 = 5;
@@ -52,11 +54,11 @@ const AGENTS_PER_MS: u64 = 5;
 /// The explainer's state for one pending task.
 #[derive(Debug)]
 struct PendingTaskState {
-    since_ms: u64,
+    since: UnixMillis,
     /// The task's class, once it has been examined.
     class_key: Option<ClassKey>,
     /// When to examine the task next.
-    at_ms: Option<u64>,
+    at: Option<UnixMillis>,
     /// Whether an Event about the wait was recorded.
     event_recorded: bool,
 }
@@ -67,7 +69,7 @@ pub(crate) struct Explainer {
     tasks: HashMap<ObjectKey, PendingTaskState>,
     classes: ClassExplanations,
     /// Tasks to examine, by due time.
-    schedule: BTreeSet<(u64, ObjectKey)>,
+    schedule: BTreeSet<(UnixMillis, ObjectKey)>,
     /// Tasks in retry backoff whose explanation has yet to be written.
     in_backoff: BTreeSet<ObjectKey>,
     /// The agent scan in progress, and its class.
@@ -82,10 +84,10 @@ pub(crate) struct Explainer {
     /// Number of changes so far that may have affected an explanation.
     changes: u64,
     /// Earliest time of the next pass.
-    next_ms: u64,
+    next_at: UnixMillis,
     /// Minimum interval between recomputations for one class. It never shrinks, so that classes
     /// become due in the order in which they were explained.
-    interval_ms: u64,
+    interval: Span,
     /// Number of tasks, classes and agents examined.
     steps: u64,
 }
@@ -99,7 +101,7 @@ pub(super) struct ExplainContext<'a> {
     pub(super) scaling: &'a ScalingNotes,
     pub(super) starts: &'a ExpectedStarts,
     pub(super) queue: &'a SchedulingQueue,
-    pub(super) now_ms: u64,
+    pub(super) now: UnixMillis,
 }
 
 impl Explainer {
@@ -116,19 +118,19 @@ impl Explainer {
     /// Returns the time of the next pass, or `None` if no task is pending or all explanations are
     /// current.
     #[must_use]
-    pub(crate) fn next_ms(&self, queue: &SchedulingQueue) -> Option<u64> {
+    pub(crate) fn next_wake(&self, queue: &SchedulingQueue) -> Option<UnixMillis> {
         if queue.is_empty() {
             return None;
         }
         let has_work =
             self.classes.outdated_count() > 0 || !self.in_backoff.is_empty() || self.scan.is_some();
         let times = [
-            has_work.then_some(self.next_ms),
+            has_work.then_some(self.next_at),
             self.schedule.first().map(|(at, _)| *at),
-            self.classes.next_ms(self.changes),
+            self.classes.next_wake(self.changes),
         ];
         let next = times.into_iter().flatten().min();
-        next.map(|at| at.max(self.next_ms))
+        next.map(|at| at.max(self.next_at))
     }
 
     /// Returns the number of tasks, classes and agents examined so far, as a measure of cost.
@@ -157,7 +159,7 @@ impl Explainer {
     }
 
     /// Handles a cache change, which may add or remove a pending task, or invalidate explanations.
-    pub(crate) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, now: UnixMillis) {
         let CacheChange::Task(delta) = change else {
             // These are written constantly and do not affect placement.
             let is_idle = matches!(
@@ -187,39 +189,39 @@ impl Explainer {
         if is_new {
             self.forget(&task.key);
             let wait = PendingTaskState {
-                since_ms: now_ms,
+                since: now,
                 class_key: None,
-                at_ms: None,
+                at: None,
                 // If the task already has an explanation, a previous leader has recorded the Event.
                 event_recorded: task.explanation_hash.is_some() || self.for_placeholders,
             };
             self.tasks.insert(task.key.clone(), wait);
-            self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
+            self.schedule_visit(&task.key, now + INITIAL_DELAY);
         } else if is_changed {
-            self.schedule_visit(&task.key, now_ms);
+            self.schedule_visit(&task.key, now);
         }
     }
 
     fn forget(&mut self, task: &ObjectKey) {
         self.leave_class(task);
-        let at_ms = self.tasks.remove(task).and_then(|wait| wait.at_ms);
-        if let Some(at_ms) = at_ms {
-            self.schedule.remove(&(at_ms, task.clone()));
+        let at = self.tasks.remove(task).and_then(|wait| wait.at);
+        if let Some(at) = at {
+            self.schedule.remove(&(at, task.clone()));
         }
     }
 
-    /// Schedules the task to be examined at `at_ms`, unless it is already due earlier.
-    fn schedule_visit(&mut self, task: &ObjectKey, at_ms: u64) {
+    /// Schedules the task to be examined at `at`, unless it is already due earlier.
+    fn schedule_visit(&mut self, task: &ObjectKey, at: UnixMillis) {
         let Some(wait) = self.tasks.get_mut(task) else {
             return;
         };
-        if wait.at_ms.is_some_and(|known| known <= at_ms) {
+        if wait.at.is_some_and(|known| known <= at) {
             return;
         }
-        if let Some(known) = wait.at_ms.replace(at_ms) {
+        if let Some(known) = wait.at.replace(at) {
             self.schedule.remove(&(known, task.clone()));
         }
-        self.schedule.insert((at_ms, task.clone()));
+        self.schedule.insert((at, task.clone()));
     }
 
     /// Removes the task from its class.
@@ -239,12 +241,12 @@ impl Explainer {
         allocator: &Allocator,
         (preemptor, scaling, starts): (&Preemptor, &ScalingNotes, &ExpectedStarts),
         queue: &SchedulingQueue,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
-        if self.next_ms(queue).is_none_or(|at| now_ms < at) {
+        if self.next_wake(queue).is_none_or(|at| now < at) {
             return Default::default();
         }
-        self.next_ms = now_ms + PASS_INTERVAL_MS;
+        self.next_at = now + PASS_INTERVAL;
         let view = ExplainContext {
             cache,
             allocator,
@@ -252,7 +254,7 @@ impl Explainer {
             scaling,
             starts,
             queue,
-            now_ms,
+            now,
         };
         let records = self.visit(view);
         self.recompute(view);
@@ -266,11 +268,7 @@ impl Explainer {
     fn visit(&mut self, view: ExplainContext<'_>) -> Vec<EventRecord> {
         let mut records = Vec::new();
         for _ in 0..STEPS_MAX {
-            if self
-                .schedule
-                .first()
-                .is_none_or(|(at, _)| *at > view.now_ms)
-            {
+            if self.schedule.first().is_none_or(|(at, _)| *at > view.now) {
                 break;
             }
             let Some((_, key)) = self.schedule.pop_first() else {
@@ -283,24 +281,24 @@ impl Explainer {
     }
 
     /// Assigns the task to its class. Returns an Event once the task has been pending for
-    /// `EVENT_DELAY_MS`.
+    /// `EVENT_DELAY`.
     fn visit_one(&mut self, view: ExplainContext<'_>, key: &ObjectKey) -> Option<EventRecord> {
         let task = view.cache.queued_task(key)?;
-        let now_ms = view.now_ms;
+        let now = view.now;
         let wait = self.tasks.get_mut(key)?;
-        wait.at_ms = None;
+        wait.at = None;
         let (framework, class) = match view.queue.position(key) {
             Some(QueuePosition::Queued { framework, class }) => (framework, class),
-            Some(QueuePosition::Parked(until_ms)) => {
+            Some(QueuePosition::Parked(until)) => {
                 self.leave_class(key);
                 self.in_backoff.insert(key.clone());
-                self.schedule_visit(key, until_ms.max(now_ms) + INITIAL_DELAY_MS);
+                self.schedule_visit(key, until.max(now) + INITIAL_DELAY);
                 return None;
             }
             // The task is being bound.
             None => {
                 self.leave_class(key);
-                self.schedule_visit(key, now_ms + RECOMPUTE_INTERVAL_MS);
+                self.schedule_visit(key, now + RECOMPUTE_INTERVAL);
                 return None;
             }
         };
@@ -315,19 +313,19 @@ impl Explainer {
             Some(_) if view.starts.contains(key) => None,
             hash => hash,
         };
-        self.classes.add_task(&class_key, key, stored_hash, now_ms);
+        self.classes.add_task(&class_key, key, stored_hash, now);
         let wait = self.tasks.get_mut(key)?;
         wait.class_key = Some(Arc::clone(&class_key));
         if wait.event_recorded {
             return None;
         }
-        let report_ms = wait.since_ms + EVENT_DELAY_MS;
-        if now_ms < report_ms {
-            self.schedule_visit(key, report_ms);
+        let report_at = wait.since + EVENT_DELAY;
+        if now < report_at {
+            self.schedule_visit(key, report_at);
             return None;
         }
         let Some(explanation) = self.classes.explanation(&class_key) else {
-            self.schedule_visit(key, now_ms + EVENT_DELAY_MS);
+            self.schedule_visit(key, now + EVENT_DELAY);
             return None;
         };
         wait.event_recorded = true;
@@ -344,13 +342,13 @@ impl Explainer {
         for _ in 0..STEPS_MAX {
             let next = self.scan.take().or_else(|| self.start_scan(view));
             let Some((class_key, mut scan)) = next else {
-                if self.classes.next_due(self.changes, view.now_ms).is_none() {
+                if self.classes.next_due(self.changes, view.now).is_none() {
                     return;
                 }
                 continue;
             };
             let before = budget;
-            let done = scan.resume(view.cache, view.allocator, &mut budget, view.now_ms);
+            let done = scan.resume(view.cache, view.allocator, &mut budget, view.now);
             self.steps += u64::try_from(before - budget).unwrap_or(u64::MAX);
             if !done {
                 self.scan = Some((class_key, scan));
@@ -366,11 +364,11 @@ impl Explainer {
     /// Starts explaining the next class that is due. Returns `None` if no class is due, or if the
     /// class needs no agent scan.
     fn start_scan(&mut self, view: ExplainContext<'_>) -> Option<(ClassKey, AgentScan)> {
-        let class_key = self.classes.next_due(self.changes, view.now_ms)?;
+        let class_key = self.classes.next_due(self.changes, view.now)?;
         self.steps += 1;
         if let Some(member) = self.classes.departed_task(&class_key, view.queue) {
             self.leave_class(&member);
-            self.schedule_visit(&member, view.now_ms);
+            self.schedule_visit(&member, view.now);
             return None;
         }
         if let Some(held) = &self.suspended {
@@ -379,8 +377,7 @@ impl Explainer {
             return None;
         }
         if reasons::is_about_to_be_tried(view.cache, view.queue, &class_key) {
-            self.classes
-                .postpone(&class_key, view.now_ms + INITIAL_DELAY_MS);
+            self.classes.postpone(&class_key, view.now + INITIAL_DELAY);
             return None;
         }
         if let Some(explanation) = reasons::explain_preemption(view, &class_key) {
@@ -403,13 +400,13 @@ impl Explainer {
         explanation: Explanation,
     ) {
         let agents = u64::try_from(view.cache.agents.len()).unwrap_or(0);
-        self.interval_ms = self
-            .interval_ms
-            .max(RECOMPUTE_INTERVAL_MS + agents / AGENTS_PER_MS);
-        let next_ms = view.now_ms + self.interval_ms;
+        self.interval = self
+            .interval
+            .max(RECOMPUTE_INTERVAL + Span::from_ms(agents / AGENTS_PER_MS));
+        let next_at = view.now + self.interval;
         self.classes.task_count = self.tasks.len() as u64;
         self.classes
-            .update(class_key, explanation, self.changes, view.now_ms, next_ms);
+            .update(class_key, explanation, self.changes, view.now, next_at);
         let (framework, class) = &**class_key;
         if (self.for_placeholders || view.allocator.externals().contains(framework))
             && let Some(unit) = view.queue.first_unit(view.cache, framework)
@@ -436,9 +433,9 @@ fn request_changed(delta: &ObjectDelta<CachedTask>) -> bool {
     both.is_some_and(|(old, new)| {
         old.shape.id != new.shape.id
             || (&old.group, old.gang_size()) != (&new.group, new.gang_size())
-            || old.expected_ms != new.expected_ms
-            || old.run_ms() != new.run_ms()
+            || old.expected_duration != new.expected_duration
+            || old.run_duration() != new.run_duration()
             || old.priority != new.priority
-            || old.not_before_ms != new.not_before_ms
+            || old.not_before != new.not_before
     })
 }

@@ -176,9 +176,9 @@ fn preemption(
                 budget.describe("disruption budget", request.namespace())
             )
         }
-        Some(NoVictims::MinimumRunTime(end_ms)) => format!(
+        Some(NoVictims::MinimumRunTime(end)) => format!(
             "a task that it could preempt has its pool's minimum run time until {}",
-            txn::format_time(*end_ms)
+            txn::format_time(*end)
         ),
         Some(NoVictims::DidNotFit) => "it did not fit after the last preemption".to_owned(),
         Some(NoVictims::NoneEligible) => {
@@ -313,16 +313,16 @@ fn add_unknown_start(
         return;
     }
     let input = EarliestFitInput {
-        runs: &ExpectedRuns::cached(view.cache, view.now_ms),
+        runs: &ExpectedRuns::cached(view.cache, view.now),
         trusts_guesses: true,
         cache: view.cache,
         ledger,
         shares,
         pool: &request.pool,
         members: &members,
-        bypass: &starvation.full_bypass(unit, view.cache.run_time_of(pool), view.now_ms),
+        bypass: &starvation.full_bypass(unit, view.cache.run_time_of(pool), view.now),
         awaits_bookings: true,
-        now_ms: view.now_ms,
+        now: view.now,
     };
     let describe = |task: &ObjectKey| task.describe("task", request.namespace());
     match input.earliest(work).map(|fit| fit.start) {

@@ -9,6 +9,7 @@ use crate::object_cache::ObjectCache;
 use crate::placement::PlacementObstacle;
 use crate::preempt::is_nomination;
 use crate::soft_holds::StarvedUnit;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns the obstacle's cause and a phrase about the agent, such as "is cordoned". Resource
@@ -69,9 +70,9 @@ pub(crate) fn describe_obstacle(
             let starved = describe_starved(units.find(|starved| starved.id() == *id), namespace);
             (Cause::FairShare, format!("holds capacity {starved}"))
         }
-        PlacementObstacle::Booked(reservation, start_ms) => (
+        PlacementObstacle::Booked(reservation, start) => (
             Cause::Reserved,
-            describe_booking(namespace, reservation, *start_ms),
+            describe_booking(namespace, reservation, *start),
         ),
         PlacementObstacle::TooLarge => (Cause::TooLarge, "is too small".to_owned()),
         PlacementObstacle::Insufficient => (Cause::Insufficient, "is full".to_owned()),
@@ -79,7 +80,7 @@ pub(crate) fn describe_obstacle(
 }
 
 fn describe_closed(agent: &CachedAgent) -> &'static str {
-    if agent.ends_ms().is_some() {
+    if agent.ends_at().is_some() {
         "has a host that is about to end"
     } else if agent.drain.is_some() {
         "is being drained"
@@ -107,14 +108,14 @@ pub(super) fn describe_guarantee(cache: &ObjectCache, namespace: &str, pool: &st
 pub(super) fn describe_starved(starved: Option<&StarvedUnit>, namespace: &str) -> String {
     let task = starved.and_then(StarvedUnit::task);
     let task = task.map_or("a task".to_owned(), |task| task.describe("task", namespace));
-    let backfill = starved.map(|starved| match starved.start_ms {
-        Some(ms) => format!(
+    let backfill = starved.map(|starved| match starved.start {
+        Some(start) => format!(
             "; only tasks that end by {} may use it",
-            txn::format_time(ms)
+            txn::format_time(start)
         ),
         None => format!(
             "; tasks with a time limit of up to {}h may use it",
-            starved.backfill_run_ms / 3_600_000
+            starved.backfill_duration.as_secs() / 3_600
         ),
     });
     format!(
@@ -123,11 +124,11 @@ pub(super) fn describe_starved(starved: Option<&StarvedUnit>, namespace: &str) -
     )
 }
 
-fn describe_booking(namespace: &str, reservation: &ObjectKey, start_ms: u64) -> String {
+fn describe_booking(namespace: &str, reservation: &ObjectKey, start: UnixMillis) -> String {
     format!(
         "keeps capacity for {} from {}; only tasks that end by then, revocable ones and services may use it",
         reservation.describe("reservation", namespace),
-        txn::format_time(start_ms)
+        txn::format_time(start)
     )
 }
 

@@ -3,6 +3,7 @@
 
 use manifests::codec;
 use manifests::condition::Condition;
+use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 use serde_json::Value;
 
@@ -12,13 +13,14 @@ use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectName, OfferRequirements};
 use crate::object_cache::ObjectCache;
 use crate::placement::may_offer;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Type of the condition.
 const OFFERED: &str = "Offered";
 
 /// Decline filters that expire sooner than this are not reported.
-const LONG_FILTER_MS: u64 = 10_000;
+const LONG_FILTER: Span = Span::from_secs(10);
 
 /// Returns the `Offered` condition: whether the framework receives offers, and if not, why. Returns
 /// `None` for a built-in framework, whose tasks carry their own explanations.
@@ -29,7 +31,7 @@ pub(crate) fn offered_condition(
     filters: &DeclineFilters,
     demands: &Demands,
     framework: &CachedFramework,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<Condition> {
     if framework.scheduler != Scheduler::External {
         return None;
@@ -42,7 +44,7 @@ pub(crate) fn offered_condition(
                 demands.explanation(&framework.key)?.summary.clone(),
             ))
         })
-        .or_else(|| all_declined(cache, ledger, filters, framework, now_ms));
+        .or_else(|| all_declined(cache, ledger, filters, framework, now));
     let (status, reason, message) = match obstacle {
         Some((reason, message)) => ("False", reason, Some(message)),
         None => ("True", "Open", describe_closed_pools(cache, framework)),
@@ -52,7 +54,7 @@ pub(crate) fn offered_condition(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now))).ok(),
     })
 }
 
@@ -136,11 +138,11 @@ fn all_declined(
     ledger: &Ledger,
     filters: &DeclineFilters,
     framework: &CachedFramework,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<ReasonAndMessage> {
-    let then_ms = now_ms.saturating_add(LONG_FILTER_MS);
+    let then = now.saturating_add(LONG_FILTER);
     // Fast path: most frameworks have no long-lived filter, so skip the scan of the agents.
-    if !filters.any_lasts_beyond(&framework.key, then_ms) {
+    if !filters.any_lasts_beyond(&framework.key, then) {
         return None;
     }
     let mut any = false;
@@ -156,11 +158,11 @@ fn all_declined(
             cache
                 .pools
                 .get(*pool)
-                .is_some_and(|pool| may_offer(cache, framework, pool, agent, now_ms))
+                .is_some_and(|pool| may_offer(cache, framework, pool, agent, now))
         });
         let blocked = |pool: &ObjectName| {
             let to = (framework.key.clone(), pool.clone(), agent.name.clone());
-            filters.blocks(&to, &free, then_ms)
+            filters.blocks(&to, &free, then)
         };
         if !pools.all(blocked) {
             return None;

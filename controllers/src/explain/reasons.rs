@@ -206,7 +206,7 @@ fn prepare_scan(
         .iter()
         .position(|task| hardest.is_some_and(|hardest| hardest.key == task.key));
     Precheck::NeedsScan(Box::new(AgentScan::new(ScanRequest {
-        bypass: starvation.bypass((cache, shares, view.queue), pool, &unit, view.now_ms),
+        bypass: starvation.bypass((cache, shares, view.queue), pool, &unit, view.now),
         pool: Arc::clone(pool),
         task: task.unwrap_or_default(),
         unit,

@@ -1,5 +1,6 @@
 //! Measures the explainer's cost in steps: the number of tasks, classes and agents examined.
 
+use manifests::duration::Span;
 use manifests::explain::Explanation;
 use serde_json::{Value, json};
 
@@ -13,6 +14,7 @@ use crate::object_cache::{
 };
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
+use crate::time::UnixMillis;
 
 /// The explainer and its inputs, without the scheduler.
 struct ExplainerFixture {
@@ -21,18 +23,18 @@ struct ExplainerFixture {
     preemptor: Preemptor,
     queue: SchedulingQueue,
     waits: Explainer,
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 impl ExplainerFixture {
     fn new() -> Self {
         Self {
             cache: ObjectCache::default(),
-            allocator: Allocator::new(1, 1, 30_000),
+            allocator: Allocator::new(1, 1, Span::from_secs(30)),
             preemptor: Preemptor::default(),
             queue: SchedulingQueue::default(),
             waits: Explainer::default(),
-            now_ms: 1_000_000,
+            now: UnixMillis::from_ms(1_000_000),
         }
     }
 
@@ -45,11 +47,11 @@ impl ExplainerFixture {
             object["metadata"]["namespace"] = "default".into();
         }
         let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(&object)));
-        for change in self.cache.apply(seen.unwrap().unwrap(), self.now_ms) {
+        for change in self.cache.apply(seen.unwrap().unwrap(), self.now) {
             if let CacheChange::Task(delta) = &change {
-                self.queue.observe(&self.cache, delta, self.now_ms);
+                self.queue.observe(&self.cache, delta, self.now);
             }
-            self.waits.observe(&change, self.now_ms);
+            self.waits.observe(&change, self.now);
         }
     }
 
@@ -107,13 +109,13 @@ impl ExplainerFixture {
 
     /// Runs one forecast. Returns the number of tasks whose status must be written.
     fn forecast(&mut self, starts: &mut ExpectedStarts) -> usize {
-        starts.invalidate(self.now_ms);
-        let until_ms = self.now_ms + 60_000;
+        starts.invalidate(self.now);
+        let until = self.now + Span::from_secs(60);
         let mut changed = 0;
-        while let Some(at_ms) = starts.next_ms(&self.queue).filter(|ms| *ms < until_ms) {
-            self.now_ms = at_ms;
+        while let Some(at) = starts.next_wake(&self.queue).filter(|at| *at < until) {
+            self.now = at;
             changed += starts
-                .update(&self.cache, &self.allocator, &self.queue, at_ms)
+                .update(&self.cache, &self.allocator, &self.queue, at)
                 .len();
         }
         changed
@@ -125,7 +127,7 @@ impl ExplainerFixture {
             &self.allocator,
             (&self.preemptor, &Default::default(), &Default::default()),
             &self.queue,
-            self.now_ms,
+            self.now,
         )
     }
 
@@ -133,10 +135,10 @@ impl ExplainerFixture {
     fn run_until_idle(&mut self) -> usize {
         let mut written = 0;
         for _ in 0..10_000 {
-            let Some(at_ms) = self.waits.next_ms(&self.queue) else {
+            let Some(at) = self.waits.next_wake(&self.queue) else {
                 return written;
             };
-            self.now_ms = self.now_ms.max(at_ms);
+            self.now = self.now.max(at);
             let (writes, _) = self.run_pass();
             written += writes.len();
             for write in writes {
@@ -173,8 +175,8 @@ fn many_pending_tasks_cost_nothing_while_idle() {
         steps < 300_000,
         "each is looked at once, and compared once: {steps}"
     );
-    assert_eq!(fixture.waits.next_ms(&fixture.queue), None);
-    fixture.now_ms += 60_000;
+    assert_eq!(fixture.waits.next_wake(&fixture.queue), None);
+    fixture.now += Span::from_secs(60);
     let (writes, records) = fixture.run_pass();
     assert_eq!((writes.len(), records.len()), (0, 0));
     assert_eq!(fixture.waits.steps(), steps);

@@ -5,11 +5,14 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use manifests::duration::Span;
+
 use super::claim::{DrfClaim, NextRequest};
 use super::order::{DrfOrder, ShareBasis};
 use super::sum::ExactSum;
 use super::usage::DecayedUsage;
 use crate::model::{CachedPool, ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// A pool, or an ancestor name for which no pool object exists.
 #[derive(Clone, Debug)]
@@ -83,11 +86,11 @@ impl PoolNode {
     }
 
     /// Sets or clears the pool object. A pool that is seen for the first time brings its past usage.
-    pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>, now_ms: u64) {
-        self.accrue(now_ms);
+    pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>, now: UnixMillis) {
+        self.accrue(now);
         if self.pool.is_none()
             && let Some(pool) = &pool
-            && let Some(usage) = DecayedUsage::restore(pool, now_ms)
+            && let Some(usage) = DecayedUsage::restore(pool, now)
         {
             self.usage = usage;
         }
@@ -114,25 +117,25 @@ impl PoolNode {
         })
     }
 
-    /// Returns the past usage as of `now_ms`.
-    pub(super) fn usage_at(&self, now_ms: u64) -> DecayedUsage {
+    /// Returns the past usage as of `now`.
+    pub(super) fn usage_at(&self, now: UnixMillis) -> DecayedUsage {
         let mut usage = self.usage.clone();
         let held = held(&self.subtree, &self.reserved);
-        usage.accrue(&held, self.half_life_ms(), now_ms);
+        usage.accrue(&held, self.half_life(), now);
         usage
     }
 
-    pub(super) fn half_life_ms(&self) -> Option<u64> {
-        self.pool.as_ref()?.half_life_ms
+    pub(super) fn half_life(&self) -> Option<Span> {
+        self.pool.as_ref()?.half_life
     }
 
     /// Brings the past usage up to the present. Call it before the allocation changes.
-    pub(super) fn accrue(&mut self, now_ms: u64) {
-        let half_life_ms = self.half_life_ms();
+    pub(super) fn accrue(&mut self, now: UnixMillis) {
+        let half_life = self.half_life();
         self.usage
-            .accrue(&held(&self.subtree, &self.reserved), half_life_ms, now_ms);
+            .accrue(&held(&self.subtree, &self.reserved), half_life, now);
         if self.children > 0 {
-            self.direct_usage.accrue(&self.direct, half_life_ms, now_ms);
+            self.direct_usage.accrue(&self.direct, half_life, now);
         }
     }
 

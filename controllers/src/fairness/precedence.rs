@@ -52,10 +52,7 @@ impl Shares {
     ) {
         let entry = self.frameworks.entry(framework.clone()).or_default();
         let node = self.pools.get_mut(pool);
-        entry.accrue(
-            node.as_ref().and_then(|node| node.half_life_ms()),
-            self.now_ms,
-        );
+        entry.accrue(node.as_ref().and_then(|node| node.half_life()), self.now);
         let claim = node
             .as_ref()
             .map(|node| entry.claim(node, &next, &self.basis));
@@ -141,7 +138,7 @@ impl Shares {
             let Some((node, parent)) = self.pools.get_mut(&name).zip(parent_of(&name)) else {
                 continue;
             };
-            node.accrue(self.now_ms);
+            node.accrue(self.now);
             let claim = node.update_claim(&self.basis);
             if let Some(above) = self.pools.get_mut(parent) {
                 above.pools.set(&name, claim, &self.basis);
@@ -154,13 +151,13 @@ impl Shares {
     /// Brings the past usage of a framework and of its pools up to the present, for [`Self::precedence`].
     /// Otherwise only a charge or a turn in the order does.
     pub(crate) fn accrue_usage(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        let half_life_ms = self.pools.get(pool).and_then(|node| node.half_life_ms());
+        let half_life = self.pools.get(pool).and_then(|node| node.half_life());
         if let Some(entry) = self.frameworks.get_mut(framework) {
-            entry.accrue(half_life_ms, self.now_ms);
+            entry.accrue(half_life, self.now);
         }
         for level in self_and_ancestors(pool) {
             if let Some(node) = self.pools.get_mut(level) {
-                node.accrue(self.now_ms);
+                node.accrue(self.now);
             }
         }
     }

@@ -123,7 +123,7 @@ impl Shares {
         let before = std::mem::replace(&mut self.reserved, all.collect());
         for pool in before.keys().chain(self.reserved.keys()) {
             if let Some(node) = self.pools.get_mut(pool) {
-                node.accrue(self.now_ms);
+                node.accrue(self.now);
                 node.reserved = self
                     .reserved
                     .get(pool)

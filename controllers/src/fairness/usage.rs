@@ -4,53 +4,53 @@
 //! cluster. A pool's average is stored in its status, from which the next leader continues.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::duration::Span;
 use manifests::kinds::pool::{AverageUsage, PastUsage};
 
 use super::Shares;
 use super::order::ShareBasis;
 use super::sum::ExactSum;
 use crate::model::{CachedPool, ObjectName};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The default half-life. A day evens out tasks that run for hours.
-const HALF_LIFE_MS: u64 = 86_400_000;
+const HALF_LIFE: Span = Span::from_hours(24);
 
-/// Average amounts in thousandths, as of `at_ms`.
+/// Average amounts in thousandths, as of `at`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DecayedUsage {
-    at_ms: u64,
+    at: UnixMillis,
     averages: Vec<(ObjectName, f64)>,
 }
 
 impl DecayedUsage {
     /// Reads the pool's status, and assumes that the allocation recorded there lasted until now.
-    pub(super) fn restore(pool: &CachedPool, now_ms: u64) -> Option<Self> {
+    pub(super) fn restore(pool: &CachedPool, now: UnixMillis) -> Option<Self> {
         let stored = pool.status.past_usage.as_ref()?;
         let valid = stored.resources.iter().filter(|usage| usage.average >= 0.0);
         let averages = valid.map(|usage| (usage.name.as_str().into(), usage.average * 1_000.0));
         let mut usage = Self {
-            at_ms: u64::try_from(stored.at.0.as_millisecond())
-                .ok()?
-                .min(now_ms),
+            at: UnixMillis::checked_from_timestamp(stored.at.0)?.min(now),
             averages: averages.collect(),
         };
         let held = ExactSum::from_resources(&pool.status.allocated.exact().unwrap_or_default());
-        usage.accrue(&held, pool.half_life_ms, now_ms);
+        usage.accrue(&held, pool.half_life, now);
         Some(usage)
     }
 
-    pub(super) fn is_behind(&self, now_ms: u64) -> bool {
-        self.at_ms < now_ms
+    pub(super) fn is_behind(&self, now: UnixMillis) -> bool {
+        self.at < now
     }
 
     /// Records that `held` was allocated from the last update until now.
-    pub(super) fn accrue(&mut self, held: &ExactSum, half_life_ms: Option<u64>, now_ms: u64) {
-        if !self.is_behind(now_ms) {
+    pub(super) fn accrue(&mut self, held: &ExactSum, half_life: Option<Span>, now: UnixMillis) {
+        if !self.is_behind(now) {
             return;
         }
-        let elapsed_ms = now_ms - std::mem::replace(&mut self.at_ms, now_ms);
-        let half_life_ms = half_life_ms.unwrap_or(HALF_LIFE_MS);
-        if half_life_ms == 0 {
+        let elapsed = now - std::mem::replace(&mut self.at, now);
+        let half_life = half_life.unwrap_or(HALF_LIFE);
+        if half_life == Span::ZERO {
             self.averages.clear();
             return;
         }
@@ -59,7 +59,7 @@ impl DecayedUsage {
                 self.averages.push((resource.clone(), 0.0));
             }
         }
-        let half_lives = to_float(elapsed_ms.into()) / to_float(half_life_ms.into());
+        let half_lives = to_float(elapsed.ms().into()) / to_float(half_life.ms().into());
         let weight = -(-half_lives * std::f64::consts::LN_2).exp_m1();
         for (resource, average) in &mut self.averages {
             *average += (to_float(held.get(resource)) - *average) * weight;
@@ -91,14 +91,14 @@ impl Shares {
     #[must_use]
     pub(crate) fn past_usage(&self, pool: &str) -> Option<PastUsage> {
         let node = self.pools.get(pool)?;
-        let usage = node.usage_at(self.now_ms);
+        let usage = node.usage_at(self.now);
         let resources = usage.averages.iter().map(|(name, average)| AverageUsage {
             name: name.to_string(),
             average: average / 1_000.0,
         });
         let has_budget = node.pool.as_ref().is_some_and(|pool| pool.budget.is_some());
         (!usage.averages.is_empty() || !node.subtree.is_empty() || has_budget).then(|| PastUsage {
-            at: MicroTime(txn::timestamp(self.now_ms)),
+            at: MicroTime(txn::timestamp(self.now)),
             resources: resources.collect(),
         })
     }
@@ -122,7 +122,11 @@ mod tests {
         basis.set_total(&cpus(8));
         let mut usage = DecayedUsage::default();
         for (held, now_ms, expected) in [(8, 1_000, 0.5), (0, 3_000, 0.125), (1, 9_000, 0.125)] {
-            usage.accrue(&ExactSum::from_resources(&cpus(held)), Some(1_000), now_ms);
+            usage.accrue(
+                &ExactSum::from_resources(&cpus(held)),
+                Some(Span::from_secs(1)),
+                UnixMillis::from_ms(now_ms),
+            );
             assert!((usage.share(&basis) - expected).abs() < 1e-9, "at {now_ms}");
         }
     }

@@ -6,13 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
+
 use super::node::PoolNode;
 use super::{Shares, parent_of};
 use crate::ledger::self_and_ancestors;
 use crate::model::ObjectName;
 
 /// The minimum interval between updates. Each visits all pools.
-const INTERVAL_MS: u64 = 1_000;
+const INTERVAL: Span = Span::from_secs(1);
 
 /// The configured weight and the past share of one pool, or the sums of those of several.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,10 +35,10 @@ impl Shares {
     where
         I: Iterator<Item = &'a ObjectName>,
     {
-        if self.ranged.is_empty() || self.now_ms < self.next_weights_ms {
+        if self.ranged.is_empty() || self.now < self.next_weights {
             return;
         }
-        self.next_weights_ms = self.now_ms + INTERVAL_MS;
+        self.next_weights = self.now + INTERVAL;
         let waiting: BTreeSet<&str> = waiting()
             .flat_map(|pool| self_and_ancestors(pool))
             .collect();
@@ -71,7 +73,7 @@ impl Shares {
     fn weight_and_usage(&self, node: &PoolNode) -> WeightAndUsage {
         WeightAndUsage {
             weight: node.pool.as_ref().map_or(1_000, |pool| pool.weight_milli) as f64,
-            usage: node.usage_at(self.now_ms).share(&self.basis),
+            usage: node.usage_at(self.now).share(&self.basis),
         }
     }
 }

@@ -402,6 +402,7 @@ fn union_all<'a>(ranges: impl Iterator<Item = &'a Ranges>) -> Ranges {
 mod tests {
     use super::*;
     use crate::ledger::Ledger;
+    use crate::time::UnixMillis;
 
     fn resources(text: &str) -> Resources {
         text.parse::<manifests::resources::ResourceList>()
@@ -426,7 +427,7 @@ mod tests {
             pool: "a".into(),
             resources: resources("cpus=3"),
             exclusive: false,
-            nominee_leaves_ms: 0,
+            nominee_leaves_at: UnixMillis::EPOCH,
         };
         ledger.set_hold(&agent, &reservation, Some(held));
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1-10]"));

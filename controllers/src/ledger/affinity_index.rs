@@ -371,6 +371,7 @@ mod tests {
 
     use super::*;
     use crate::model::Cacheable;
+    use crate::time::UnixMillis;
 
     #[test]
     fn shapes_that_are_no_longer_used_keep_no_changes() {
@@ -382,7 +383,7 @@ mod tests {
             "metadata": {"name": "t", "namespace": "n", "uid": "u", "labels": {"app": "web"}},
             "spec": {"framework": "f", "topologySpreadConstraints": [spread]},
         });
-        let task = CachedTask::parse(serde_json::from_value(task).unwrap(), 0);
+        let task = CachedTask::parse(serde_json::from_value(task).unwrap(), UnixMillis::EPOCH);
         let index = AffinityIndex::default();
         let cache = ObjectCache::default();
         let mut shape = TaskShape::clone(&task.shape);

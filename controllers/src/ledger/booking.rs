@@ -5,6 +5,7 @@ use manifests::resources::Resources;
 
 use super::{AgentAccount, Ledger};
 use crate::model::{CachedReservation, ObjectKey, ObjectName, Period};
+use crate::time::UnixMillis;
 
 /// What one reservation has planned on one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,25 +35,29 @@ impl AgentAccount {
         &self.bookings
     }
 
-    /// Returns the bookings that start while a task is there that is gone at `leaves_ms`, or never.
-    pub(crate) fn bookings_before(&self, leaves_ms: Option<u64>) -> impl Iterator<Item = &Booking> {
-        let starts_first =
-            move |booking: &&Booking| leaves_ms.is_none_or(|ms| booking.period.start_ms < ms);
+    /// Returns the bookings that start while a task is there that is gone at `leaves_at`, or never.
+    pub(crate) fn bookings_before(
+        &self,
+        leaves_at: Option<UnixMillis>,
+    ) -> impl Iterator<Item = &Booking> {
+        let starts_first = move |booking: &&Booking| {
+            leaves_at.is_none_or(|leaves_at| booking.period.start < leaves_at)
+        };
         self.bookings.iter().take_while(starts_first)
     }
 
     /// Returns what such a task must leave free.
     #[must_use]
-    pub(crate) fn booked(&self, leaves_ms: Option<u64>) -> Resources {
-        let bookings = self.bookings_before(leaves_ms);
+    pub(crate) fn booked(&self, leaves_at: Option<UnixMillis>) -> Resources {
+        let bookings = self.bookings_before(leaves_at);
         Period::ALWAYS.peak(bookings.map(|booking| (booking.period, self.taken_by(booking))))
     }
 
     /// Returns when such a task and the units that are nominated here are all gone. A nominated unit fits
     /// only while the bookings before its end are free, so no task may enter those meanwhile.
-    pub(crate) fn leaves_with_nominees_ms(&self, leaves_ms: Option<u64>) -> Option<u64> {
-        let nominees = self.holds().values().map(|held| held.nominee_leaves_ms);
-        Some(nominees.fold(leaves_ms?, u64::max))
+    pub(crate) fn leaves_with_nominees(&self, leaves_at: Option<UnixMillis>) -> Option<UnixMillis> {
+        let nominees = self.holds().values().map(|held| held.nominee_leaves_at);
+        Some(nominees.fold(leaves_at?, UnixMillis::max))
     }
 
     /// Returns what one of the bookings keeps from others.
@@ -86,9 +91,7 @@ impl Ledger {
                 .bookings
                 .retain(|booking| booking.reservation != *reservation);
             account.bookings.extend(booking);
-            account
-                .bookings
-                .sort_by_key(|booking| booking.period.start_ms);
+            account.bookings.sort_by_key(|booking| booking.period.start);
         });
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Ledger;
 use crate::model::{CachedTask, ObjectKey};
+use crate::time::UnixMillis;
 
 pub(super) type AssumedExtensions = BTreeMap<ObjectKey, AssumedExtension>;
 
@@ -11,25 +12,25 @@ pub(super) type AssumedExtensions = BTreeMap<ObjectKey, AssumedExtension>;
 pub(super) struct AssumedExtension {
     /// The version that the write is conditional on. A newer one has the write, or makes it fail.
     version: u64,
-    deadline_ms: u64,
+    deadline: UnixMillis,
 }
 
 impl Ledger {
-    /// Like [`CachedTask::deadline_ms`], with an extension that the cache does not show yet.
+    /// Like [`CachedTask::deadline`], with an extension that the cache does not show yet.
     #[must_use]
-    pub(crate) fn deadline_ms(&self, task: &CachedTask) -> Option<u64> {
+    pub(crate) fn deadline(&self, task: &CachedTask) -> Option<UnixMillis> {
         let assumed = self.extensions.get(&task.key);
         let assumed = assumed.filter(|extension| extension.version == task.meta.version);
         assumed
-            .map(|extension| extension.deadline_ms)
-            .or(task.deadline_ms())
+            .map(|extension| extension.deadline)
+            .or(task.deadline())
     }
 
     /// Records that this version of the task is being extended.
-    pub(crate) fn assume_extension(&mut self, task: &CachedTask, deadline_ms: u64) {
+    pub(crate) fn assume_extension(&mut self, task: &CachedTask, deadline: UnixMillis) {
         let assumed = AssumedExtension {
             version: task.meta.version,
-            deadline_ms,
+            deadline,
         };
         self.extensions.insert(task.key.clone(), assumed);
     }

@@ -1,10 +1,12 @@
 //! `SoftHold`: free capacity on an agent that only some tasks may take. Unlike a reservation it is
 //! not charged, and it may exceed what is free.
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::{AgentAccount, Ledger};
 use crate::model::{ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// Who a soft hold is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,9 +38,9 @@ pub(crate) struct SoftHold {
     /// The held scalars.
     pub resources: Resources,
     /// Tasks that end by this time may use the capacity meanwhile.
-    pub backfill_until_ms: Option<u64>,
+    pub backfill_until: Option<UnixMillis>,
     /// Without such a time, tasks that give way within this long may use it.
-    pub backfill_run_ms: u64,
+    pub backfill_duration: Span,
     /// What time limits will free before the capacity is needed.
     pub ending: Resources,
 }
@@ -50,8 +52,8 @@ impl SoftHold {
             owner,
             pool,
             resources,
-            backfill_until_ms: None,
-            backfill_run_ms: 0,
+            backfill_until: None,
+            backfill_duration: Span::ZERO,
             ending: Resources::default(),
         }
     }

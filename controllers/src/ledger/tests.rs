@@ -3,6 +3,7 @@
 use manifests::resources::{ResourceList, Resources};
 
 use super::*;
+use crate::time::UnixMillis;
 
 fn resources(text: &str) -> Resources {
     text.parse::<ResourceList>().unwrap().exact().unwrap()
@@ -36,7 +37,7 @@ fn totals_and_load_order_match_the_accounts() {
         pool: "p".into(),
         resources: resources("cpus=2"),
         exclusive: false,
-        nominee_leaves_ms: 0,
+        nominee_leaves_at: UnixMillis::EPOCH,
     };
     ledger.set_hold(&names[2], &ObjectKey::new("", "c/p"), Some(held));
     assert_eq!(order(&ledger), "b c a");

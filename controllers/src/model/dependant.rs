@@ -9,6 +9,7 @@ use manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 
 use super::{Cacheable, CachedGroup, CachedMeta, HasMeta, ObjectKey, from};
+use crate::time::UnixMillis;
 
 /// A Task, TaskGroup or Job that names parents, or has unmet conditions about former ones.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -159,7 +160,7 @@ impl HasMeta for CachedJob {
 impl Cacheable for CachedJob {
     type Kind = Job;
 
-    fn parse(job: Job, _now_ms: u64) -> Self {
+    fn parse(job: Job, _now: UnixMillis) -> Self {
         let conditions = dependency::job_conditions(job.status.as_ref());
         let is = |kind: &str| {
             (conditions.iter())

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Toleration;
+use manifests::duration::Span;
 use manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand};
 use manifests::resources::Resources;
 use serde_json::Value;
 
 use super::from::{exact_resources, key, meta};
 use super::{Cacheable, CachedAgent, CachedMeta, HasMeta, ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// The Mesos capability that a framework needs to receive offers from agents with GPUs.
 const GPU_CAPABILITY: &str = "GPU_RESOURCES";
@@ -33,16 +35,16 @@ pub struct CachedFramework {
     /// Overrides the pool's queue policy.
     pub policy: Option<QueuePolicy>,
     /// Offer timeout. `None` means the cluster default.
-    pub offer_timeout_ms: Option<u64>,
+    pub offer_timeout: Option<Span>,
     /// Whether the framework uses the Mesos API. If so, it receives offers only while its scheduler
     /// is connected.
     pub is_mesos: bool,
     /// How long the framework's tasks survive without a scheduler, if they end with it.
-    pub failover_ms: u64,
-    /// Whether a framework that does not use the Mesos API ends after `failover_ms`.
+    pub failover_timeout: Span,
+    /// Whether a framework that does not use the Mesos API ends after `failover_timeout`.
     pub failover_teardown: bool,
     /// How long its ended tasks are kept, unless they set that themselves.
-    pub task_ttl_ms: Option<u64>,
+    pub task_ttl: Option<Span>,
     /// The taints that its tasks and offers tolerate.
     pub tolerations: Vec<Toleration>,
     /// The offers that an external framework wants.
@@ -129,7 +131,7 @@ impl CachedFramework {
             && (&self.tolerations, &self.demand) == (&old.tolerations, &old.demand)
             && (self.meta.deleting, self.can_receive_offers())
                 == (old.meta.deleting, old.can_receive_offers())
-            && (self.offer_timeout_ms, self.stream_id()) == (old.offer_timeout_ms, old.stream_id())
+            && (self.offer_timeout, self.stream_id()) == (old.offer_timeout, old.stream_id())
             && self.has_dead_scheduler() == old.has_dead_scheduler()
     }
 
@@ -282,7 +284,7 @@ impl HasMeta for CachedFramework {
 impl Cacheable for CachedFramework {
     type Kind = kinds::Framework;
 
-    fn parse(kind: kinds::Framework, _now_ms: u64) -> Self {
+    fn parse(kind: kinds::Framework, _now: UnixMillis) -> Self {
         let spec = kind.spec;
         let status = kind.status.unwrap_or_default();
         let pool: ObjectName = spec.pool.as_str().into();
@@ -304,15 +306,11 @@ impl Cacheable for CachedFramework {
             scheduler: spec.scheduler,
             policy: spec.policy,
             tolerations: spec.tolerations,
-            offer_timeout_ms: spec.offer_timeout.map(manifests::duration::Span::ms),
+            offer_timeout: spec.offer_timeout,
             is_mesos: spec.mesos.is_some(),
             failover_teardown: spec.failover_teardown,
-            task_ttl_ms: spec
-                .task_ttl_after_finished
-                .map(manifests::duration::Span::ms),
-            failover_ms: spec
-                .failover_timeout
-                .map_or(0, manifests::duration::Span::ms),
+            task_ttl: spec.task_ttl_after_finished,
+            failover_timeout: spec.failover_timeout.unwrap_or(Span::ZERO),
             demand: OfferDemand::parse(
                 spec.demand.unwrap_or_default(),
                 spec.mesos.as_ref(),
@@ -339,7 +337,7 @@ mod tests {
         for (field, value) in spec.as_object().unwrap() {
             object["spec"][field] = value.clone();
         }
-        CachedFramework::parse(serde_json::from_value(object).unwrap(), 0)
+        CachedFramework::parse(serde_json::from_value(object).unwrap(), UnixMillis::EPOCH)
     }
 
     fn open(framework: &CachedFramework) -> String {
@@ -391,7 +389,7 @@ mod tests {
                 "spec": { "attributes": { "rack": rack } },
                 "status": { "capacity": { "cpus": "4", "gpus": gpus } },
             });
-            CachedAgent::parse(serde_json::from_value(object).unwrap(), 0)
+            CachedAgent::parse(serde_json::from_value(object).unwrap(), UnixMillis::EPOCH)
         };
         let rack =
             |value: &str| json!({ "attribute": "rack", "operator": "In", "values": [value] });

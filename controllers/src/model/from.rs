@@ -18,21 +18,22 @@ use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
     DeclaredTasks, Dependant, GroupHost, ObjectKey, ObjectName, ReservedParts,
 };
+use crate::time::UnixMillis;
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
-const DEFAULT_REFUSE_MS: u64 = 5_000;
+const DEFAULT_REFUSE: Span = Span::from_secs(5);
 
 /// Mesos's upper limit for `refuse_seconds`.
-const REFUSE_MS_MAX: u64 = 365 * 86_400_000;
+const REFUSE_MAX: Span = Span::from_hours(365 * 24);
 
 pub(super) fn meta(from: &ObjectMeta) -> CachedMeta {
     CachedMeta {
         uid: from.uid.clone().unwrap_or_default(),
         version: version(from),
-        created_ms: from
+        created_at: from
             .creation_timestamp
             .as_ref()
-            .map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
+            .map_or(UnixMillis::EPOCH, |time| UnixMillis::from_timestamp(time.0)),
         deleting: from.deletion_timestamp.is_some(),
         finalizers: from.finalizers.clone().unwrap_or_default(),
         owners: from.owner_references.clone().unwrap_or_default(),
@@ -48,10 +49,6 @@ fn version(from: &ObjectMeta) -> u64 {
 
 fn is_consolidating(agent: &ObjectMeta) -> bool {
     (agent.annotations.as_ref()).is_some_and(|all| all.contains_key(CONSOLIDATING_ANNOTATION))
-}
-
-fn unsigned_ms(since_1970: i64) -> u64 {
-    u64::try_from(since_1970).unwrap_or(0)
 }
 
 fn name(from: &ObjectMeta) -> ObjectName {
@@ -71,7 +68,7 @@ pub(super) fn exact_resources(list: &ResourceList) -> Resources {
 }
 
 /// Interprets `refuseSeconds` as Mesos does: 5 s if missing or negative, and at most 365 days.
-fn refuse_ms(seconds: Option<f64>) -> u64 {
+fn refuse_for(seconds: Option<f64>) -> Span {
     match seconds {
         Some(s) if s >= 0.0 =>
         {
@@ -80,9 +77,9 @@ fn refuse_ms(seconds: Option<f64>) -> u64 {
                 clippy::cast_sign_loss,
                 reason = "a float cast saturates, and the cap bounds it"
             )]
-            ((s * 1_000.0) as u64).min(REFUSE_MS_MAX)
+            Span::from_ms((s * 1_000.0) as u64).min(REFUSE_MAX)
         }
-        Some(_) | None => DEFAULT_REFUSE_MS,
+        Some(_) | None => DEFAULT_REFUSE,
     }
 }
 
@@ -99,7 +96,7 @@ fn weight_milli(weight: f64) -> u64 {
 impl Cacheable for CachedPool {
     type Kind = kinds::ResourcePool;
 
-    fn parse(kind: kinds::ResourcePool, _now_ms: u64) -> Self {
+    fn parse(kind: kinds::ResourcePool, _now: UnixMillis) -> Self {
         let quota = kind.spec.quota.unwrap_or_default();
         let ceilings = exact_resources(&quota.limits);
         let limits = quota.limits.iter().map(|(resource, _)| {
@@ -114,17 +111,17 @@ impl Cacheable for CachedPool {
             weight_milli: weight_milli(kind.spec.weight),
             weight_range_milli: (kind.spec.weight_range)
                 .map(|range| (weight_milli(range.min), weight_milli(range.max))),
-            budget: kind.spec.budget.filter(|budget| budget.period.ms() > 0),
+            budget: kind.spec.budget.filter(|budget| budget.period > Span::ZERO),
             run_time: kind.spec.run_time.unwrap_or_default(),
             max_running: kind.spec.max_running.map(|count| count as usize),
             priority: kind.spec.priority,
             policy: kind.spec.policy,
-            ageing_ms: kind.spec.ageing.map(Span::ms),
+            ageing: kind.spec.ageing,
             reserve_price: kind.spec.reserve_price.unwrap_or(0.0),
             placement: kind.spec.placement,
             preemption: kind.spec.preemption,
             preempts_for_share: kind.spec.fair_share_preemption,
-            half_life_ms: kind.spec.usage_half_life.map(Span::ms),
+            half_life: kind.spec.usage_half_life,
             defragments: kind.spec.defragment,
             ignores_disruptions: kind.spec.ignore_disruptions,
             is_revocable: kind.spec.revocable,
@@ -154,7 +151,7 @@ fn reserved_parts<'a>(
 impl Cacheable for CachedGroup {
     type Kind = kinds::TaskGroup;
 
-    fn parse(kind: kinds::TaskGroup, _now_ms: u64) -> Self {
+    fn parse(kind: kinds::TaskGroup, _now: UnixMillis) -> Self {
         let status = kind.status.unwrap_or_default();
         Self {
             dependant: Dependant::of_group(&kind.metadata, kind.spec.after.as_ref(), &status),
@@ -171,9 +168,11 @@ impl Cacheable for CachedGroup {
 impl Cacheable for CachedReservation {
     type Kind = kinds::Reservation;
 
-    fn parse(kind: kinds::Reservation, _now_ms: u64) -> Self {
+    fn parse(kind: kinds::Reservation, _now: UnixMillis) -> Self {
         Self {
-            expires_ms: kind.ends_at().map(|t| unsigned_ms(t.0.as_millisecond())),
+            expires_at: kind
+                .ends_at()
+                .map(|time| UnixMillis::from_timestamp(time.0)),
             key: key(&kind.metadata),
             meta: meta(&kind.metadata),
             pool: kind.spec.pool.as_str().into(),
@@ -185,11 +184,11 @@ impl Cacheable for CachedReservation {
                 let sibling = || super::from::key(&kind.metadata).sibling(&from);
                 ObjectKey::parse(&from).unwrap_or_else(sibling)
             }),
-            starts_ms: (kind.spec.starts_at).map(|t| unsigned_ms(t.0.as_millisecond())),
-            requested_end_ms: kind
+            starts_at: (kind.spec.starts_at).map(|time| UnixMillis::from_timestamp(time.0)),
+            requested_end: kind
                 .spec
                 .expires_at
-                .map(|t| unsigned_ms(t.0.as_millisecond())),
+                .map(|time| UnixMillis::from_timestamp(time.0)),
             attributes: kind.spec.agent_selector.match_attributes,
             resources: exact_resources(&kind.spec.resources),
             generation: kind.metadata.generation.unwrap_or_default(),
@@ -202,7 +201,7 @@ impl Cacheable for CachedReservation {
 impl Cacheable for CachedOffer {
     type Kind = kinds::Offer;
 
-    fn parse(kind: kinds::Offer, _now_ms: u64) -> Self {
+    fn parse(kind: kinds::Offer, _now: UnixMillis) -> Self {
         let spec = kind.spec;
         let status = kind.status.unwrap_or_default();
         let key = key(&kind.metadata);
@@ -232,10 +231,12 @@ impl Cacheable for CachedOffer {
                     .map(|part| (&part.reservation, &part.resources)),
             ),
             conversions: status.conversions,
-            expires_ms: spec.expires_at.map(|t| unsigned_ms(t.0.as_millisecond())),
+            expires_at: spec
+                .expires_at
+                .map(|time| UnixMillis::from_timestamp(time.0)),
             phase: status.phase,
             launched: status.launched,
-            refuse_ms: refuse_ms(status.refuse_seconds),
+            refuse_for: refuse_for(status.refuse_seconds),
             key,
         }
     }
@@ -250,7 +251,7 @@ fn hostname(address: Option<&str>) -> Option<&str> {
 impl Cacheable for CachedAgent {
     type Kind = kinds::Agent;
 
-    fn parse(kind: kinds::Agent, now_ms: u64) -> Self {
+    fn parse(kind: kinds::Agent, now: UnixMillis) -> Self {
         let attributes = kind.placement_attributes();
         let status = kind.status.unwrap_or_default();
         let usable = if status.allocatable.is_empty() {
@@ -263,9 +264,9 @@ impl Cacheable for CachedAgent {
             meta: meta(&kind.metadata),
             pod_addresses: status.pod_addresses(),
             phase: status.phase,
-            since_ms: status
+            since: status
                 .since
-                .map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
+                .map_or(now, |time| UnixMillis::from_timestamp(time.0).min(now)),
             boot_id: status.boot_id,
             hostname: hostname(status.address.as_deref())
                 .map_or_else(|| name(&kind.metadata).to_string(), str::to_owned),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
+use manifests::duration::Span;
 use manifests::feasibility::AgentProperties;
 use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::kinds::agent_group::{HostProvisioning, HostState, is_borrowed};
@@ -19,6 +20,7 @@ use super::{
     CachedReservation, CachedTask, DeclaredTasks, Dependant, HasMeta, ObjectKey, ObjectName,
     ReservedParts,
 };
+use crate::time::UnixMillis;
 
 /// Reason on an agent's `Ready` condition when the agent shuts down and stops its tasks.
 const STOPPED_REASON: &str = "Stopped";
@@ -30,8 +32,8 @@ pub struct CachedMeta {
     pub uid: String,
     /// `resourceVersion`. Stoa's API server uses a single increasing counter.
     pub version: u64,
-    /// Creation time in Unix milliseconds.
-    pub created_ms: u64,
+    /// Creation time.
+    pub created_at: UnixMillis,
     /// Whether `deletionTimestamp` is set.
     pub deleting: bool,
     /// `metadata.finalizers`.
@@ -73,7 +75,7 @@ pub struct CachedPool {
     pub policy: QueuePolicy,
     /// A pending task moves up one step of queue rank each time it has waited this long. `None`
     /// disables ageing.
-    pub ageing_ms: Option<u64>,
+    pub ageing: Option<Span>,
     /// Minimum bid, if the pool orders tasks by bid.
     pub reserve_price: f64,
     /// What each namespace may spend on bids.
@@ -89,7 +91,7 @@ pub struct CachedPool {
     /// Whether tasks of this pool and its descendants may preempt down to fair shares.
     pub preempts_for_share: bool,
     /// The half-life of the pool's past usage, if it sets one.
-    pub half_life_ms: Option<u64>,
+    pub half_life: Option<Span>,
     /// Whether tasks of this pool and its descendants may be moved for defragmentation.
     pub defragments: bool,
     /// Whether a Job does not count an evicted Pod as a failure.
@@ -183,8 +185,8 @@ pub struct CachedOffer {
     pub reserved: ReservedParts,
     /// The Reservations and Volumes that took resources of the offer.
     pub conversions: Vec<manifests::kinds::Conversion>,
-    /// Expiry time in Unix milliseconds, if any.
-    pub expires_ms: Option<u64>,
+    /// Expiry time, if any.
+    pub expires_at: Option<UnixMillis>,
     /// Lifecycle phase.
     pub phase: OfferPhase,
     /// Tasks launched with the offer.
@@ -192,8 +194,8 @@ pub struct CachedOffer {
     /// If the offer was accepted together with others, the main offer, which lists the launched
     /// tasks.
     pub accepted_with: Option<ObjectKey>,
-    /// Duration of the decline filter, in ms.
-    pub refuse_ms: u64,
+    /// Duration of the decline filter.
+    pub refuse_for: Span,
 }
 
 /// A parsed Agent.
@@ -205,9 +207,9 @@ pub struct CachedAgent {
     pub meta: CachedMeta,
     /// Liveness phase.
     pub phase: AgentPhase,
-    /// When the phase last changed, in Unix milliseconds. It is never later than the time at which
+    /// When the phase last changed. It is never later than the time at which
     /// the controllers observed the change, in case the writer's clock was ahead.
-    pub since_ms: u64,
+    pub since: UnixMillis,
     /// Identifies the agent process that registered last.
     pub boot_id: Option<String>,
     /// The host in its address, or else its name. Mesos offers call this `hostname`.
@@ -284,9 +286,9 @@ impl CachedAgent {
 
     /// Returns when its provider will take the host away.
     #[must_use]
-    pub(crate) fn ends_ms(&self) -> Option<u64> {
+    pub(crate) fn ends_at(&self) -> Option<UnixMillis> {
         let at = self.provisioning()?.ends_at.as_ref()?;
-        Some(u64::try_from(at.0.as_millisecond()).unwrap_or(0))
+        Some(UnixMillis::from_timestamp(at.0))
     }
 
     /// Whether its provider reports that the host is gone.
@@ -331,7 +333,7 @@ impl CachedAgent {
     /// Whether the agent is ready, not cordoned, not being deleted, and has no notice.
     #[must_use]
     pub(crate) fn is_schedulable(&self) -> bool {
-        self.is_ready() && !self.unschedulable && !self.meta.deleting && self.ends_ms().is_none()
+        self.is_ready() && !self.unschedulable && !self.meta.deleting && self.ends_at().is_none()
     }
 
     /// Whether the agent is under disk pressure, and so accepts no new tasks.

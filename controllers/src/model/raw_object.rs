@@ -7,6 +7,7 @@ use kube::Resource;
 use serde::de::DeserializeOwned;
 
 use super::{Cacheable, CachedMeta, HasLabels, HasMeta, ObjectKey, from};
+use crate::time::UnixMillis;
 
 /// An object cached in its API form.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,7 +49,7 @@ where
 {
     type Kind = K;
 
-    fn parse(object: K, _now_ms: u64) -> Self {
+    fn parse(object: K, _now: UnixMillis) -> Self {
         let is_derived = K::kind(&()) == "Volume"
             && manifests::derived::has_persistent_volume_owner(object.meta());
         Self {

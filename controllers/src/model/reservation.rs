@@ -6,6 +6,7 @@ use manifests::kinds::ReservationStatus;
 use manifests::resources::Resources;
 
 use super::{CachedMeta, ObjectKey, ObjectName, Period, is_within};
+use crate::time::UnixMillis;
 
 /// A parsed Reservation.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,12 +27,12 @@ pub struct CachedReservation {
     pub drain: bool,
     /// The parent reservation, if this reservation is nested in another.
     pub parent: Option<ObjectKey>,
-    /// Start time in Unix milliseconds.
-    pub starts_ms: Option<u64>,
-    /// Expiry time in Unix milliseconds, without an extension that has not been granted.
-    pub expires_ms: Option<u64>,
+    /// Start time.
+    pub starts_at: Option<UnixMillis>,
+    /// Expiry time, without an extension that has not been granted.
+    pub expires_at: Option<UnixMillis>,
     /// `spec.expiresAt`.
-    pub requested_end_ms: Option<u64>,
+    pub requested_end: Option<UnixMillis>,
     /// Attributes an agent must have.
     pub attributes: BTreeMap<String, String>,
     /// Resources held on each agent.
@@ -58,13 +59,13 @@ impl CachedReservation {
     #[must_use]
     pub(crate) fn period(&self) -> Period {
         Period {
-            start_ms: self.starts_ms.unwrap_or(0),
-            end_ms: self.expires_ms.unwrap_or(u64::MAX),
+            start: self.starts_at.unwrap_or(UnixMillis::EPOCH),
+            end: self.expires_at.unwrap_or(UnixMillis::NEVER),
         }
     }
 
-    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
-        self.period().end_ms <= now_ms
+    pub(crate) fn has_expired(&self, now: UnixMillis) -> bool {
+        self.period().end <= now
     }
 
     /// Returns the agents that keep resources free for it, and that it does not hold yet.
@@ -117,8 +118,8 @@ pub struct ReservationHold {
     pub resources: Resources,
     /// Whether tasks of other pools are also kept off the agent's unreserved resources.
     pub exclusive: bool,
-    /// For a nomination, by when its unit would be gone. Zero for other holds.
-    pub nominee_leaves_ms: u64,
+    /// For a nomination, by when its unit would be gone. `EPOCH` for other holds.
+    pub nominee_leaves_at: UnixMillis,
 }
 
 impl ReservationHold {
@@ -129,7 +130,7 @@ impl ReservationHold {
             framework: None,
             resources,
             exclusive: false,
-            nominee_leaves_ms: 0,
+            nominee_leaves_at: UnixMillis::EPOCH,
         }
     }
 

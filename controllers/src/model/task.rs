@@ -9,6 +9,7 @@ use manifests::lifecycle::{TaskState, UnreachableTimeout};
 use manifests::resources::{Milli, Resources};
 
 use super::{CachedMeta, Dependant, HasLabels, ObjectKey, ObjectName, TaskShape};
+use crate::time::UnixMillis;
 
 /// The label that the Pods of one Job share.
 pub(super) const JOB_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -42,19 +43,19 @@ pub struct CachedTask {
     /// The price that the task bids for its resources.
     pub bid: f64,
     /// Expected duration of a run, if specified.
-    pub expected_ms: Option<u64>,
+    pub expected_duration: Option<Span>,
     /// How long it is kept after its end, if it sets that.
-    pub ttl_ms: Option<u64>,
-    /// When its run ended, or 0 if it has not.
-    pub ended_ms: u64,
+    pub ttl: Option<Span>,
+    /// When its run ended, or `EPOCH` if it has not.
+    pub ended_at: UnixMillis,
     /// The time limit that its agent enforces. Until the task is bound, without that of its pool.
-    pub max_run_ms: Option<u64>,
+    pub max_run_time: Option<Span>,
     /// Set if the current run is in held capacity, has a price, or gets less time than its spec requests.
     pub terms: Option<Box<CachedRunTerms>>,
     /// Set if it has parents, or waits for those of its group.
     pub dependant: Option<Box<Dependant>>,
-    /// When the current run started, or else when it was bound, in Unix milliseconds.
-    pub started_ms: u64,
+    /// When the current run started, or else when it was bound.
+    pub started_at: UnixMillis,
     /// Whether the restart policy is `Always`, so that the task never ends by itself.
     pub is_service: bool,
     /// Whether consolidation may move it, if its annotations say so.
@@ -88,22 +89,22 @@ pub struct CachedTask {
     /// Number of earlier attempts.
     pub attempt: u32,
     /// Earliest time at which the task may be placed.
-    pub not_before_ms: u64,
+    pub not_before: UnixMillis,
     /// The time at which the current retry backoff should end. Set only if that backoff is longer
     /// than the spec allows.
-    pub capped_backoff_end_ms: Option<u64>,
+    pub capped_backoff_end: Option<UnixMillis>,
     /// Whether the last run was started from an older spec.
     pub outdated: bool,
     /// Whether `spec.killed` is set.
     pub killed: bool,
     /// When to retry, if the run has ended and another follows.
-    pub retry_at_ms: Option<u64>,
+    pub retry_at: Option<UnixMillis>,
     /// How long the task tolerates an unreachable agent.
     pub unreachable_timeout: UnreachableTimeout,
     /// Whether its spec says that it waits for an unreachable agent without a limit.
     pub waits_for_agent: bool,
     /// The time between its stop signal and SIGKILL, if its spec has one.
-    pub grace_ms: Option<u64>,
+    pub grace: Option<Span>,
     /// The attempt number from which the `retry` policy starts counting. Set only if the last run
     /// was lost together with its agent.
     pub retry_base_attempt: Option<u32>,
@@ -131,11 +132,11 @@ pub struct CachedTask {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CachedRunTerms {
     /// When the work for which its capacity is held was expected to need it.
-    pub backfill_until_ms: Option<u64>,
+    pub backfill_until: Option<UnixMillis>,
     /// What an hour of the run costs, in millionths.
     pub price_millionths: i64,
     /// The bound of its grace period, if the task's own differs. A shorter one can be raised to it again.
-    pub grace_max_ms: Option<u64>,
+    pub grace_max: Option<Span>,
     /// The time limit that the spec requests, if that of the run is shorter.
     pub wanted_limit: Option<Span>,
 }
@@ -177,8 +178,8 @@ pub enum RequeueCause {
 pub struct MesosAckState {
     /// Whether the framework has acknowledged every status update.
     pub all_acked: bool,
-    /// When the task finished, in Unix milliseconds, or 0 if unknown.
-    pub finished_ms: u64,
+    /// When the task finished, or `EPOCH` if unknown.
+    pub finished_at: UnixMillis,
 }
 
 impl HasLabels for CachedTask {
@@ -258,14 +259,14 @@ impl CachedTask {
     /// Returns the task's state if it has terminated permanently.
     #[must_use]
     pub(crate) fn final_state(&self) -> Option<TaskState> {
-        let last = self.retry_at_ms.is_none() || self.meta.deleting;
+        let last = self.retry_at.is_none() || self.meta.deleting;
         (self.state.is_terminal() && last).then_some(self.state)
     }
 
     /// Returns the time at which the task started to wait: its creation, or the end of its backoff.
     #[must_use]
-    pub(crate) fn wait_start_ms(&self) -> u64 {
-        self.not_before_ms.max(self.meta.created_ms)
+    pub(crate) fn wait_start(&self) -> UnixMillis {
+        self.not_before.max(self.meta.created_at)
     }
 
     /// Whether the current run is being killed, deleted or evicted.

@@ -4,42 +4,43 @@ use manifests::duration::Span;
 use manifests::kinds::{DEFAULT_GRACE, Eviction, RunTime};
 
 use super::CachedTask;
+use crate::time::UnixMillis;
 
 /// The time that a stop takes besides the grace period: the eviction's write, and the agent's report.
-const STOP_LATENCY_MS: u64 = 1_000;
+const STOP_LATENCY: Span = Span::from_secs(1);
 
 /// How far an agent's clock may be behind the leader's when it reports a start.
-const CLOCK_SKEW_MS: u64 = 60_000;
+const CLOCK_SKEW: Span = Span::from_mins(1);
 
 /// How long before a reservation starts its resources are no longer offered.
-pub(crate) const OFFER_LEAD_MS: u64 = 30_000;
+pub(crate) const OFFER_LEAD: Span = Span::from_secs(30);
 
 /// How long before a reservation starts its resources are closed to tasks without a known end. Most such
 /// tasks end within a day. One that entered earlier and still runs at the start is evicted.
-pub(crate) const BOOKING_LEAD_MS: u64 = 24 * 3_600_000;
+pub(crate) const BOOKING_LEAD: Span = Span::from_hours(24);
 
 /// Returns how long offered resources must stay clear of reservations.
 ///
 /// The tasks that will use an offer are not known yet. Most frameworks can choose tasks that end
 /// before a reservation starts, so a short lead is enough. Tasks that cannot set a time limit, such
 /// as those of Mesos, need the whole run time that their pool gives them.
-pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> u64 {
+pub(crate) fn offer_stay(is_unlimited: bool, pool: RunTime) -> Span {
     if !is_unlimited {
-        return OFFER_LEAD_MS;
+        return OFFER_LEAD;
     }
-    let run_ms = pool.default.map_or(BOOKING_LEAD_MS, Span::ms);
-    let run_ms = run_ms.min(pool.max.map_or(u64::MAX, Span::ms));
-    run_ms.saturating_add(2 * OFFER_LEAD_MS)
+    let run_duration = pool.default.unwrap_or(BOOKING_LEAD);
+    let run_duration = run_duration.min(pool.max.unwrap_or(Span::MAX));
+    run_duration.saturating_add(OFFER_LEAD * 2)
 }
 
 /// Returns the time limit that every task launched from an offer will have. It is known only for
 /// Mesos, whose tasks cannot set a limit and so get their pool's.
-pub(crate) fn offer_limit_ms(is_mesos: bool, pool: RunTime) -> Option<u64> {
+pub(crate) fn offer_limit(is_mesos: bool, pool: RunTime) -> Option<Span> {
     if !is_mesos {
         return None;
     }
     let limits = pool.default.into_iter().chain(pool.max);
-    limits.min().map(Span::ms)
+    limits.min()
 }
 
 impl CachedTask {
@@ -53,64 +54,64 @@ impl CachedTask {
 
     /// Returns how long the task is expected to hold its resources, if that is known.
     #[must_use]
-    pub(crate) fn run_ms(&self) -> Option<u64> {
-        self.run_ms_in(RunTime::default())
+    pub(crate) fn run_duration(&self) -> Option<Span> {
+        self.run_duration_in(RunTime::default())
     }
 
-    /// Like [`Self::run_ms`], for a pending task in a pool with these limits.
+    /// Like [`Self::run_duration`], for a pending task in a pool with these limits.
     #[must_use]
-    pub(crate) fn run_ms_in(&self, pool: RunTime) -> Option<u64> {
+    pub(crate) fn run_duration_in(&self, pool: RunTime) -> Option<Span> {
         if self.is_service {
             return None;
         }
-        let ends = self.expected_ms.into_iter().chain(self.limit_ms_in(pool));
+        let ends = self
+            .expected_duration
+            .into_iter()
+            .chain(self.limit_in(pool));
         ends.min()
     }
 
     /// Returns the time limit that the pending task would get in such a pool.
     #[must_use]
-    pub(crate) fn limit_ms_in(&self, pool: RunTime) -> Option<u64> {
+    pub(crate) fn limit_in(&self, pool: RunTime) -> Option<Span> {
         let pool = pool.for_job(self.pod.as_ref().and_then(|pod| pod.job_deadline));
-        let Some(imposed) = pool.imposed(self.max_run_ms.map(Span::from_ms), self.is_service)
-        else {
-            return self.max_run_ms;
+        let Some(imposed) = pool.imposed(self.max_run_time, self.is_service) else {
+            return self.max_run_time;
         };
 
         // A placeholder represents a reservation, which no time limit applies to, or tasks that a
         // framework has not created yet, whose limit may exceed the pool's default. So do not assume
         // the pool's limit. Otherwise backfill could give it capacity that is needed sooner.
         if self.key.placeholder_owner().is_some() {
-            return self.max_run_ms;
+            return self.max_run_time;
         }
 
-        Some(imposed.ms().min(self.max_run_ms.unwrap_or(u64::MAX)))
+        Some(imposed.min(self.max_run_time.unwrap_or(Span::MAX)))
     }
 
     /// Returns the time from a preemption or the time limit until the running task's resources are free.
     #[must_use]
-    pub(crate) fn stop_ms(&self) -> u64 {
-        let grace_ms = self.grace_max_ms().or(self.grace_ms);
-        grace_ms
-            .unwrap_or(DEFAULT_GRACE.ms())
-            .saturating_add(STOP_LATENCY_MS)
+    pub(crate) fn stop_duration(&self) -> Span {
+        let grace = self.grace_max().or(self.grace);
+        grace.unwrap_or(DEFAULT_GRACE).saturating_add(STOP_LATENCY)
     }
 
-    /// Like [`Self::stop_ms`], for a pending task in a pool with these limits.
+    /// Like [`Self::stop_duration`], for a pending task in a pool with these limits.
     #[must_use]
-    pub(crate) fn stop_ms_in(&self, pool: RunTime) -> u64 {
-        let bound_ms = pool.grace_bound().ms().saturating_add(STOP_LATENCY_MS);
-        self.stop_ms().min(bound_ms)
+    pub(crate) fn stop_duration_in(&self, pool: RunTime) -> Span {
+        let bound = pool.grace_bound().saturating_add(STOP_LATENCY);
+        self.stop_duration().min(bound)
     }
 
-    fn grace_max_ms(&self) -> Option<u64> {
-        self.terms.as_ref()?.grace_max_ms
+    fn grace_max(&self) -> Option<Span> {
+        self.terms.as_ref()?.grace_max
     }
 
     /// Whether a preemption would shorten the grace period that the run has now.
     #[must_use]
     pub(crate) fn has_excess_grace(&self) -> bool {
-        let own_ms = self.grace_ms.unwrap_or(DEFAULT_GRACE.ms());
-        let is_longer = self.grace_max_ms().is_some_and(|ms| ms < own_ms);
+        let own = self.grace.unwrap_or(DEFAULT_GRACE);
+        let is_longer = self.grace_max().is_some_and(|max| max < own);
         // An executor may take any time to stop one of its tasks.
         let is_unbounded = self.is_in_executor() || is_longer;
         is_unbounded && !self.is_preempted()
@@ -137,8 +138,8 @@ impl CachedTask {
 
     /// Returns when the agent stops the running task for its time limit.
     #[must_use]
-    pub(crate) fn deadline_ms(&self) -> Option<u64> {
-        Some(self.started_ms.saturating_add(self.max_run_ms?))
+    pub(crate) fn deadline(&self) -> Option<UnixMillis> {
+        Some(self.started_at.saturating_add(self.max_run_time?))
     }
 
     /// Whether the task may be preempted for any task that is not revocable.
@@ -164,59 +165,59 @@ impl CachedTask {
 
     /// Returns how long the task must be able to run before a reservation may evict it, or `None` if it
     /// should not start unless it can finish.
-    fn evictable_after_ms(&self, pool: RunTime) -> Option<u64> {
+    fn evictable_after(&self, pool: RunTime) -> Option<Span> {
         if self.is_revocable() || self.is_movable_service() {
-            return Some(pool.min.map_or(0, Span::ms));
+            return Some(pool.min.unwrap_or(Span::ZERO));
         }
         // A pool's maximum says nothing about how long this task takes.
-        let declared_ms = self.run_ms_in(RunTime { max: None, ..pool });
-        declared_ms.is_none().then_some(BOOKING_LEAD_MS)
+        let declared_at = self.run_duration_in(RunTime { max: None, ..pool });
+        declared_at.is_none().then_some(BOOKING_LEAD)
     }
 
     /// Returns the shortest time from the task's binding until a reservation could have its resources.
     /// With `by_eviction`, a task that the reservation may evict does not have to finish first.
     #[must_use]
-    pub(crate) fn stay_ms(&self, pool: RunTime, by_eviction: bool) -> Option<u64> {
+    pub(crate) fn stay(&self, pool: RunTime, by_eviction: bool) -> Option<Span> {
         if let Some((kind, _)) = self.key.placeholder_owner() {
-            return (kind == "framework").then(|| offer_stay_ms(self.mesos.is_some(), pool));
+            return (kind == "framework").then(|| offer_stay(self.mesos.is_some(), pool));
         }
 
-        let min_ms = if by_eviction {
-            self.evictable_after_ms(pool)
+        let min = if by_eviction {
+            self.evictable_after(pool)
         } else {
             None
         };
-        let run_ms = self.run_ms_in(pool).into_iter().chain(min_ms).min()?;
+        let run_duration = self.run_duration_in(pool).into_iter().chain(min).min()?;
         // Starting the task takes time too. Allow the same latency as for stopping it.
-        Some(run_ms.saturating_add(self.stop_ms_in(pool).saturating_add(STOP_LATENCY_MS)))
+        Some(run_duration.saturating_add(self.stop_duration_in(pool).saturating_add(STOP_LATENCY)))
     }
 
     /// Whether the run entered capacity that was held for other work.
     #[must_use]
     pub(crate) fn is_backfill(&self) -> bool {
-        (self.terms.as_ref()).is_some_and(|terms| terms.backfill_until_ms.is_some())
+        (self.terms.as_ref()).is_some_and(|terms| terms.backfill_until.is_some())
     }
 
     /// Returns when a backfilled run should have ended. It got held capacity only because it was
     /// expected to end by then.
     #[must_use]
-    pub(crate) fn overrun_ms(&self) -> Option<u64> {
-        let until_ms = self.terms.as_ref()?.backfill_until_ms?;
+    pub(crate) fn overrun_at(&self) -> Option<UnixMillis> {
+        let until = self.terms.as_ref()?.backfill_until?;
         if self.is_service {
             // A later time is the start of a reservation, which evicts the service itself.
-            return (until_ms <= self.started_ms + CLOCK_SKEW_MS).then_some(until_ms);
+            return (until <= self.started_at + CLOCK_SKEW).then_some(until);
         }
-        let own_ms = self.run_ms().map(|ms| self.started_ms.saturating_add(ms));
+        let own = self
+            .run_duration()
+            .map(|duration| self.started_at.saturating_add(duration));
         // A task may take exactly as long as it declared, and the report of its end arrives later.
         // Allow for that latency, or a punctual task would count as overrun.
-        Some(own_ms.map_or(until_ms, |ms| {
-            ms.saturating_add(STOP_LATENCY_MS).min(until_ms)
-        }))
+        Some(own.map_or(until, |end| end.saturating_add(STOP_LATENCY).min(until)))
     }
 
     /// Whether a backfilled run has not ended in time.
     #[must_use]
-    pub(crate) fn has_overrun(&self, now_ms: u64) -> bool {
-        self.overrun_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    pub(crate) fn has_overrun(&self, now: UnixMillis) -> bool {
+        self.overrun_at().is_some_and(|at| at <= now)
     }
 }

@@ -3,8 +3,12 @@
 //! A partition is noticed only after two intervals between heartbeats. A timeout that ends meanwhile
 //! must not take effect, so a decision that rests on silence waits for heartbeats after its deadline.
 
+use manifests::duration::Span;
+
+use crate::time::UnixMillis;
+
 /// The delay before a deadline that waits for heartbeats is checked again.
-const RETRY_DELAY_MS: u64 = 250;
+const RETRY_DELAY: Span = Span::from_ms(250);
 
 /// The evidence that a silence is not that of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,17 +17,15 @@ pub(crate) enum AgentContact {
     #[default]
     NotExpected,
     /// Most agents have been heard at this time or later.
-    Until(u64),
+    Until(UnixMillis),
 }
 
 impl AgentContact {
     /// Returns when a timeout may take effect, or must be checked again.
-    pub(crate) const fn confirmed_ms(self, deadline_ms: u64, now_ms: u64) -> u64 {
+    pub(crate) fn confirmed_at(self, deadline: UnixMillis, now: UnixMillis) -> UnixMillis {
         match self {
-            Self::Until(heard_ms) if heard_ms < deadline_ms && deadline_ms <= now_ms => {
-                now_ms + RETRY_DELAY_MS
-            }
-            Self::Until(_) | Self::NotExpected => deadline_ms,
+            Self::Until(heard_at) if heard_at < deadline && deadline <= now => now + RETRY_DELAY,
+            Self::Until(_) | Self::NotExpected => deadline,
         }
     }
 }

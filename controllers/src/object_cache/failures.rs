@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use foldhash::HashMap;
+use manifests::duration::Span;
 use manifests::lifecycle::TaskState;
 
 use super::{ObjectCache, ObjectDelta};
 use crate::model::{CachedTask, ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// How long a failure counts. It is longer than the default backoffs of Tasks and Jobs.
-const MEMORY_MS: u64 = 900_000;
+const REMEMBERED_FOR: Span = Span::from_mins(15);
 
 /// The failures of one task or workload.
 #[derive(Debug, Default)]
@@ -18,23 +20,20 @@ pub(crate) struct AgentFailures(BTreeMap<ObjectName, FailureCount>);
 #[derive(Debug, Default)]
 struct FailureCount {
     count: u32,
-    until_ms: u64,
+    until: UnixMillis,
 }
 
 /// The recent failures, by task or workload.
 #[derive(Debug, Default)]
 pub(super) struct FailureIndex {
     by_owner: HashMap<ObjectKey, AgentFailures>,
-    next_expiry_ms: u64,
+    next_expiry: UnixMillis,
 }
 
 impl AgentFailures {
     /// Returns the number of recent failures on the agent.
-    pub(crate) fn on(&self, agent: &str, now_ms: u64) -> u32 {
-        let recent = self
-            .0
-            .get(agent)
-            .filter(|failures| now_ms < failures.until_ms);
+    pub(crate) fn on(&self, agent: &str, now: UnixMillis) -> u32 {
+        let recent = self.0.get(agent).filter(|failures| now < failures.until);
         recent.map_or(0, |failures| failures.count)
     }
 }
@@ -48,11 +47,11 @@ impl ObjectCache {
 }
 
 impl FailureIndex {
-    pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
-        if self.next_expiry_ms <= now_ms {
-            self.next_expiry_ms = now_ms + MEMORY_MS;
+    pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>, now: UnixMillis) {
+        if self.next_expiry <= now {
+            self.next_expiry = now + REMEMBERED_FOR;
             self.by_owner.retain(|_, AgentFailures(agents)| {
-                agents.retain(|_, failures| now_ms < failures.until_ms);
+                agents.retain(|_, failures| now < failures.until);
                 !agents.is_empty()
             });
         }
@@ -64,12 +63,12 @@ impl FailureIndex {
         if old.is_none()
             && let Some(task) = new
             && let Some(agent) = &task.agent
-            && (task.retry_at_ms.is_some() || task.controller().is_some())
+            && (task.retry_at.is_some() || task.controller().is_some())
         {
             let agents = self.by_owner.entry(owner(task)).or_default();
             let failures = agents.0.entry(agent.clone()).or_default();
             failures.count = failures.count.saturating_add(1);
-            failures.until_ms = now_ms + MEMORY_MS;
+            failures.until = now + REMEMBERED_FOR;
         }
     }
 }

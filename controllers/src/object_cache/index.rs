@@ -7,9 +7,11 @@ use std::sync::Arc;
 use client::index::SelectorIndex;
 use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Toleration;
+use manifests::duration::Span;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};
 use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// Indexes active tasks by agent, tasks by group and by claim, and reservations by parent. Also
 /// holds the topology version.
@@ -23,7 +25,7 @@ pub(super) struct CacheIndex {
     /// The tasks that are stopping promptly, and are still charged.
     stopping: BTreeSet<ObjectKey>,
     /// The tasks in held capacity that are not stopping, by the time at which they should have ended.
-    backfilled: BTreeSet<(u64, ObjectKey)>,
+    backfilled: BTreeSet<(UnixMillis, ObjectKey)>,
     /// The pending Pods of each workload that replaces its Pods.
     successors: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The pending critical Pods of each framework.
@@ -52,17 +54,17 @@ impl ObjectCache {
     /// earliest first.
     pub(crate) fn overrun_tasks(
         &self,
-        now_ms: u64,
-    ) -> impl Iterator<Item = (u64, &Arc<CachedTask>)> {
+        now: UnixMillis,
+    ) -> impl Iterator<Item = (UnixMillis, &Arc<CachedTask>)> {
         let backfilled = self.index.backfilled.iter();
         backfilled
-            .take_while(move |(at_ms, _)| *at_ms <= now_ms)
-            .filter_map(|(at_ms, key)| Some((*at_ms, self.tasks.get(key)?)))
+            .take_while(move |(at, _)| *at <= now)
+            .filter_map(|(at, key)| Some((*at, self.tasks.get(key)?)))
     }
 
     /// Returns when the next task in held capacity should have ended.
-    pub(crate) fn next_overrun_ms(&self, now_ms: u64) -> Option<u64> {
-        let first = (now_ms.saturating_add(1), ObjectKey::new("", ""));
+    pub(crate) fn next_overrun(&self, now: UnixMillis) -> Option<UnixMillis> {
+        let first = (now.saturating_add(Span::from_ms(1)), ObjectKey::new("", ""));
         Some(self.index.backfilled.range(first..).next()?.0)
     }
 
@@ -210,8 +212,8 @@ impl CacheIndex {
             unlink(&mut self.active, old.agent.as_ref(), &old.key);
             unlink(&mut self.members, old.group.as_ref(), &old.key);
             self.stopping.remove(&old.key);
-            if let Some(at_ms) = old.overrun_ms() {
-                self.backfilled.remove(&(at_ms, old.key.clone()));
+            if let Some(at) = old.overrun_at() {
+                self.backfilled.remove(&(at, old.key.clone()));
             }
             if old.pod.is_some() && old.is_pending() {
                 unlink(&mut self.successors, old.workload().as_ref(), &old.key);
@@ -231,10 +233,10 @@ impl CacheIndex {
         if new.is_stopping_promptly() && (new.is_active() || new.retries_now) {
             self.stopping.insert(new.key.clone());
         }
-        if let Some(at_ms) = new.overrun_ms()
+        if let Some(at) = new.overrun_at()
             && !new.is_stopping_promptly()
         {
-            self.backfilled.insert((at_ms, new.key.clone()));
+            self.backfilled.insert((at, new.key.clone()));
         }
         for claim in new.claim_keys() {
             let tasks = self.claim_users.entry(claim).or_default();

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::lazy_index::{LazyIndex, label_terms, owner_terms};
 use crate::model::{Cacheable, HasLabels, HasMeta, InternedMap, ShapeInterner};
+use crate::time::UnixMillis;
 
 /// One event of a list-and-watch stream. The stream restarts with a new list if the watch is lost.
 #[derive(Clone, Debug)]
@@ -264,15 +265,15 @@ impl<T: Cacheable> KindCache<T> {
         &mut self,
         seen: ListWatchEvent<T::Kind>,
         shapes: &mut ShapeInterner,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ObjectDelta<T>> {
         let delta = match seen {
             ListWatchEvent::Reset => {
                 self.reset();
                 None
             }
-            ListWatchEvent::Item(kind) => self.upsert_parsed(T::parse(*kind, now_ms), shapes),
-            ListWatchEvent::Deleted(kind) => self.remove(T::parse(*kind, now_ms).key()),
+            ListWatchEvent::Item(kind) => self.upsert_parsed(T::parse(*kind, now), shapes),
+            ListWatchEvent::Deleted(kind) => self.remove(T::parse(*kind, now).key()),
             ListWatchEvent::Synced(version) => return self.finish_list(version),
         };
         delta.into_iter().collect()

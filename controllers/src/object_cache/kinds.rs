@@ -30,6 +30,7 @@ use crate::model::{
     CachedOffer, CachedPool, CachedReservation, CachedTask, HasMeta, ObjectName, ObjectRef,
     RawObject, ResourceType, ShapeInterner,
 };
+use crate::time::UnixMillis;
 
 /// One line per kind: its field in `ObjectCache`, its variant in `WatchedEvent` and `CacheChange`,
 /// and its cached type. `RawObject<X>` caches an X in its API form.
@@ -127,10 +128,10 @@ macro_rules! make {
             }
 
             /// Applies a watch event to the cache of its kind.
-            pub(super) fn stow(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
+            pub(super) fn stow(&mut self, watched: WatchedEvent, now: UnixMillis) -> Vec<CacheChange> {
                 match watched {
                     $(WatchedEvent::$Name(seen) => {
-                        let deltas = self.$field.take(seen, &mut self.shapes, now_ms);
+                        let deltas = self.$field.take(seen, &mut self.shapes, now);
                         deltas.into_iter().map(CacheChange::$Name).collect()
                     })*
                 }

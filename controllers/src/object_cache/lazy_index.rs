@@ -77,6 +77,7 @@ mod tests {
 
     use crate::model::{Cacheable, ObjectKey, RawObject};
     use crate::object_cache::KindCache;
+    use crate::time::UnixMillis;
 
     type ConfigMaps = KindCache<RawObject<ConfigMap>>;
 
@@ -87,7 +88,7 @@ mod tests {
             "namespace": namespace, "name": name, "labels": {"app": app}, "ownerReferences": [owner],
         });
         let object = serde_json::from_value(json!({ "metadata": metadata })).unwrap();
-        cache.upsert(RawObject::parse(object, 0));
+        cache.upsert(RawObject::parse(object, UnixMillis::EPOCH));
     }
 
     /// Returns the objects of an app in namespace `n` by label, and in all namespaces by owner.

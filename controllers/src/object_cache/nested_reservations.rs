@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::ObjectCache;
 use crate::model::{CachedReservation, ReservationHold};
+use crate::time::UnixMillis;
 
 impl ObjectCache {
     /// Returns the reservations on `agent` that are nested in `outer`.
@@ -30,7 +31,7 @@ impl ObjectCache {
             framework: reservation.framework.clone(),
             resources,
             exclusive: reservation.exclusive,
-            nominee_leaves_ms: 0,
+            nominee_leaves_at: UnixMillis::EPOCH,
         }
     }
 }

@@ -6,6 +6,7 @@ use manifests::kinds::{QueuePolicy, RunTerms, RunTime};
 
 use super::ObjectCache;
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, self_and_ancestors};
+use crate::time::UnixMillis;
 
 impl ObjectCache {
     /// Returns the time limits of the pool, with what it inherits.
@@ -19,19 +20,20 @@ impl ObjectCache {
 
     /// Returns from when a running task may be preempted by priority or for a fair share.
     #[must_use]
-    pub(crate) fn preemptible_ms(&self, task: &CachedTask) -> Option<u64> {
+    pub(crate) fn preemptible_at(&self, task: &CachedTask) -> Option<UnixMillis> {
         let min = self.run_time_of(self.charged_pool(task)?).min?;
-        Some(task.started_ms.saturating_add(min.ms()))
+        Some(task.started_at.saturating_add(min))
     }
 
-    /// Returns the terms of a run of the task in the pool. `needed_ms` is when other work needs its capacity.
+    /// Returns the terms of a run of the task in the pool. `needed_at` is when other work needs its capacity.
     pub(crate) fn run_terms(
         &self,
         pool: &CachedPool,
         task: &CachedTask,
-        needed_ms: Option<u64>,
+        needed_at: Option<UnixMillis>,
     ) -> RunTerms {
-        let needed = needed_ms.and_then(|ms| Timestamp::from_millisecond(ms.try_into().ok()?).ok());
+        let needed =
+            needed_at.and_then(|at| Timestamp::from_millisecond(at.ms().try_into().ok()?).ok());
         let bid_max = self.bid_max(pool, &task.key.namespace);
         RunTerms {
             run_time: Some(self.run_time_of(&pool.name)).filter(|run_time| run_time.sets_terms()),

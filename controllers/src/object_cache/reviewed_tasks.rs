@@ -7,6 +7,7 @@ use manifests::kinds::Task;
 
 use super::ObjectCache;
 use crate::model::{Cacheable, CachedTask};
+use crate::time::UnixMillis;
 
 impl ObjectCache {
     /// Returns the task with its complete shape. `new_volumes` are created with it, on its agent.
@@ -15,9 +16,9 @@ impl ObjectCache {
         task: Task,
         claims: &[PersistentVolumeClaim],
         new_volumes: &[String],
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Arc<CachedTask> {
-        let mut task = CachedTask::parse(task, now_ms);
+        let mut task = CachedTask::parse(task, now);
         let has_address = task.has_address();
         let shape = Arc::make_mut(&mut task.shape);
         shape.is_bridged = has_address;

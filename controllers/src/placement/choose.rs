@@ -17,6 +17,7 @@ use crate::ledger::{
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::select::required_node_terms;
+use crate::time::UnixMillis;
 
 /// Maximum number of fitting agents to score for a task with preferences, to bound the cost in
 /// large clusters.
@@ -50,7 +51,7 @@ struct AgentSearch<'a> {
     ledger: &'a Ledger,
     request: &'a PlacementRequest<'a>,
     without_offers: WithoutOffers<'a>,
-    now_ms: u64,
+    now: UnixMillis,
     /// Lower bound on the penalty of any agent.
     min_penalty: i64,
     /// Whether to accept only placements inside the pool's reservations. The search tries those
@@ -79,9 +80,9 @@ pub(crate) fn choose(
     ledger: &Ledger,
     request: &PlacementRequest<'_>,
     among: Option<&BTreeSet<ObjectName>>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<(ObjectName, ResourceSource)> {
-    let found = choose_without_offers(cache, ledger, request, among, &|_| None, now_ms)?;
+    let found = choose_without_offers(cache, ledger, request, among, &|_| None, now)?;
     Some((found.agent, found.source))
 }
 
@@ -92,9 +93,9 @@ pub(crate) fn choose_without_offers(
     request: &PlacementRequest<'_>,
     among: Option<&BTreeSet<ObjectName>>,
     without_offers: WithoutOffers<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<ScoredAgent> {
-    let mut search = AgentSearch::new(cache, ledger, request, without_offers, now_ms);
+    let mut search = AgentSearch::new(cache, ledger, request, without_offers, now);
     let mut shapes = request.shapes.iter();
     let has_topology_rules =
         shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
@@ -123,9 +124,9 @@ pub(crate) fn agent_cost(
     (cache, ledger): (&ObjectCache, &Ledger),
     agent: &CachedAgent,
     request: &PlacementRequest<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> (f64, f64) {
-    let search = AgentSearch::new(cache, ledger, request, &|_| None, now_ms);
+    let search = AgentSearch::new(cache, ledger, request, &|_| None, now);
     let account = ledger.account(&agent.name);
     let tier = search.has_tiers().then(|| AgentTier::of(account));
     let sign = match search.strategy(tier) {
@@ -135,7 +136,7 @@ pub(crate) fn agent_cost(
     let rank = tier.map_or(0, |tier| {
         4 * u8::from(tier.has_gpus) + 2 * u8::from(tier.is_removable)
     });
-    let penalty = penalty_cost(penalty(cache, agent, account, request, now_ms));
+    let penalty = penalty_cost(penalty(cache, agent, account, request, now));
     let load = account.load_with(request.resources).to_f64();
     let share = request.resources.dominant_share(account.total());
     (
@@ -178,14 +179,14 @@ impl<'a> AgentSearch<'a> {
         ledger: &'a Ledger,
         request: &'a PlacementRequest<'a>,
         without_offers: WithoutOffers<'a>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         Self {
             cache,
             without_offers,
             ledger,
             request,
-            now_ms,
+            now,
             min_penalty: min_penalty(cache, ledger, request),
             reserved_only: false,
             avoids_gpus: has_gpus(ledger.total()) && !has_gpus(request.resources),
@@ -292,7 +293,7 @@ impl<'a> AgentSearch<'a> {
             return false;
         }
         let fit = |account: &AgentAccount| {
-            check_fit(self.cache, agent, account, self.request, self.now_ms).ok()
+            check_fit(self.cache, agent, account, self.request, self.now).ok()
         };
         let beside_offers = fit(account);
         let displaces_offers = beside_offers.is_none();
@@ -309,7 +310,7 @@ impl<'a> AgentSearch<'a> {
         let found = ScoredAgent {
             agent: name.clone(),
             source,
-            penalty: penalty(self.cache, agent, account, self.request, self.now_ms),
+            penalty: penalty(self.cache, agent, account, self.request, self.now),
             displaces_offers,
             tier,
             load,

@@ -70,7 +70,11 @@ impl<'a> ColocatedRequest<'a> {
             is_in_gang: self.pinned_agent.is_none()
                 && matches!(self.tasks[..], [task] if task.group.is_some()),
             strategy: pool.placement,
-            expected_ms: self.tasks.iter().filter_map(|task| task.expected_ms).max(),
+            expected_duration: self
+                .tasks
+                .iter()
+                .filter_map(|task| task.expected_duration)
+                .max(),
             has_pool_time_limit: cache.run_time_of(&pool.name).is_limited(),
             bypass,
             is_placeholder: self.tasks.iter().any(|task| task.is_placeholder()),

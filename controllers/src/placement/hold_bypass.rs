@@ -1,8 +1,10 @@
 //! `HoldBypass`: which of the capacity that is kept free a request may take.
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use crate::ledger::{AgentAccount, SoftHold, SoftHoldOwner, StarvedId, is_within};
+use crate::time::UnixMillis;
 
 /// The soft holds that do not apply to a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,13 +16,13 @@ pub(crate) struct HoldBypass {
     /// The starved units that it goes before.
     pub starved: Vec<StarvedId>,
     /// When it would end if it started now, if that is known.
-    pub ends_ms: Option<u64>,
+    pub ends_at: Option<UnixMillis>,
     /// How long it could delay a starved unit whose start is unknown. Zero if it can be evicted for one.
-    pub delays_ms: Option<u64>,
+    pub delays_by: Option<Span>,
     /// When it would be gone for a reservation that starts, if that is known.
-    pub leaves_ms: Option<u64>,
+    pub leaves_at: Option<UnixMillis>,
     /// When it would be gone if it were evicted at once.
-    pub stops_ms: Option<u64>,
+    pub stops_at: Option<UnixMillis>,
 }
 
 impl HoldBypass {
@@ -29,10 +31,10 @@ impl HoldBypass {
         guarantees: false,
         daemons: false,
         starved: Vec::new(),
-        ends_ms: None,
-        delays_ms: None,
-        leaves_ms: None,
-        stops_ms: None,
+        ends_at: None,
+        delays_by: None,
+        leaves_at: None,
+        stops_at: None,
     };
 
     /// Whether the hold applies to a request of this pool.
@@ -42,35 +44,44 @@ impl HoldBypass {
             SoftHoldOwner::Guarantee(owner) => !self.guarantees && !is_within(pool, owner),
             SoftHoldOwner::Daemons => !self.daemons,
             SoftHoldOwner::Starved(id) => {
-                self.waits_for(id, hold.backfill_until_ms, hold.backfill_run_ms)
+                self.waits_for(id, hold.backfill_until, hold.backfill_duration)
             }
         }
     }
 
     /// Whether the request must leave capacity for a starved unit. The times are those of its [`SoftHold`].
     #[must_use]
-    pub(crate) fn waits_for(&self, id: &StarvedId, start_ms: Option<u64>, run_ms: u64) -> bool {
-        let backfills = match start_ms {
-            Some(start_ms) => self.ends_ms.is_some_and(|ms| ms <= start_ms),
+    pub(crate) fn waits_for(
+        &self,
+        id: &StarvedId,
+        start: Option<UnixMillis>,
+        run_duration: Span,
+    ) -> bool {
+        let backfills = match start {
+            Some(start) => self.ends_at.is_some_and(|end| end <= start),
             // The capacity could stay idle for ever. What enters it has a known end, so the start
             // becomes known once the tasks without one are gone.
-            None => self.delays_ms.is_some_and(|ms| ms <= run_ms),
+            None => self.delays_by.is_some_and(|delay| delay <= run_duration),
         };
         !backfills && !self.starved.contains(id)
     }
 
     /// Returns until when a request that backfills such a hold may stay.
     #[must_use]
-    pub(crate) fn may_stay_until_ms(
+    pub(crate) fn may_stay_until(
         &self,
-        start_ms: Option<u64>,
-        run_ms: u64,
-        now_ms: u64,
-    ) -> Option<u64> {
-        let unknown = self
-            .delays_ms
-            .map(|ms| if ms == 0 { now_ms } else { now_ms + run_ms });
-        start_ms.or(unknown)
+        start: Option<UnixMillis>,
+        run_duration: Span,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
+        let unknown = self.delays_by.map(|delay| {
+            if delay == Span::ZERO {
+                now
+            } else {
+                now + run_duration
+            }
+        });
+        start.or(unknown)
     }
 
     /// Returns the part of `free` that the account's soft holds and bookings leave for a request of
@@ -80,8 +91,9 @@ impl HoldBypass {
         let left = self.leave_soft_holds(account, pool, free);
         match account.bookings() {
             [] => left,
-            [..] => left
-                .saturating_sub(&account.booked(account.leaves_with_nominees_ms(self.leaves_ms))),
+            [..] => {
+                left.saturating_sub(&account.booked(account.leaves_with_nominees(self.leaves_at)))
+            }
         }
     }
 

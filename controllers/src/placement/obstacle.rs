@@ -6,6 +6,7 @@ use manifests::resources::Ranges;
 
 use crate::ledger::{AffinityViolation, SoftHoldOwner};
 use crate::model::{ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// Why a request cannot be placed on an agent. Variants are in the order of the checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +48,7 @@ pub enum PlacementObstacle {
     /// The free capacity is kept for a guarantee or a starved task.
     Held(SoftHoldOwner),
     /// The free capacity is planned for this reservation, which starts at this time.
-    Booked(ObjectKey, u64),
+    Booked(ObjectKey, UnixMillis),
     /// The agent has too little free capacity.
     Insufficient,
     /// Too few of the agent's Pod addresses, of which it has this many, are free.

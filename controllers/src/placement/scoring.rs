@@ -12,6 +12,7 @@ use crate::ledger::{AgentAccount, Ledger};
 use crate::model::{CachedAgent, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::matches_agent;
+use crate::time::UnixMillis;
 
 /// The taint effect that only lowers an agent's score.
 const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
@@ -58,7 +59,7 @@ pub(super) fn penalty(
     agent: &CachedAgent,
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> i64 {
     let one = |shape: &&TaskShape| {
         let taints = agent.taints.iter();
@@ -78,7 +79,7 @@ pub(super) fn penalty(
     };
     let failures = request
         .failures
-        .map_or(0, |failures| failures.on(&agent.name, now_ms));
+        .map_or(0, |failures| failures.on(&agent.name, now));
     let is_idle = account.is_removable && cache.work_on(&agent.name).next().is_none();
     let is_bridged = request.shapes.iter().any(|shape| shape.is_bridged);
     FAILURE_WEIGHT * i64::from(failures)
@@ -101,9 +102,9 @@ pub(crate) fn is_better_than_idle_agent(
     ledger: &Ledger,
     agent: &CachedAgent,
     request: &PlacementRequest<'_>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> bool {
-    let own = penalty(cache, agent, ledger.account(&agent.name), request, now_ms);
+    let own = penalty(cache, agent, ledger.account(&agent.name), request, now);
     own < min_penalty(cache, ledger, request) + IDLE_WEIGHT
 }
 

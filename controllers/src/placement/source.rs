@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::{PlacementObstacle, PlacementRequest};
@@ -9,6 +10,7 @@ use crate::evict::reservable_at_start;
 use crate::ledger::{AgentAccount, Booking, ResourceSource, SoftHoldOwner, is_within};
 use crate::model::{CachedReservation, sum_scalars};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// Returns the reservation whose resources the request takes, or `None` for the unreserved ones.
 pub(super) fn find(
@@ -81,22 +83,22 @@ pub(super) fn check_next_booking(
     (agent, account): (&str, &AgentAccount),
     request: &PlacementRequest<'_>,
     source: &ResourceSource,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Result<(), PlacementObstacle> {
     // The next reservation can have its hold before the expired one is deleted.
     let own = source.as_ref().and_then(|key| cache.reservations.get(key));
-    if own.is_some_and(|reservation| reservation.has_expired(now_ms)) {
+    if own.is_some_and(|reservation| reservation.has_expired(now)) {
         return Err(PlacementObstacle::Insufficient);
     }
     if account.bookings().is_empty() {
         return Ok(());
     }
-    let Some(stops_ms) = request.bypass.stops_ms else {
+    let Some(stops_at) = request.bypass.stops_at else {
         return Ok(());
     };
     // A task that starts just in time would be evicted at once.
-    let until_ms = Some(stops_ms.saturating_add(1));
-    let booked = account.booked(until_ms);
+    let until = Some(stops_at.saturating_add(Span::from_ms(1)));
+    let booked = account.booked(until);
     if Resources::min(
         &booked.saturating_sub(&account.free(&None)),
         request.resources,
@@ -110,12 +112,12 @@ pub(super) fn check_next_booking(
     let framework = request.framework.map(|framework| &framework.key);
     let loses_to = |current: &CachedReservation, booking: &Booking| {
         let all_fit = reservable_at_start(cache, (agent, account), booking).contains(&wanted);
-        let is_displaced = current.starts_ms.is_none() && (!all_fit || current.exclusive);
+        let is_displaced = current.starts_at.is_none() && (!all_fit || current.exclusive);
         let next = cache.reservations.get(&booking.reservation);
         let hands_over = next.is_some_and(|next| {
             next.serves(request.pool, framework) && next.resources.contains(&current.resources)
         });
-        (current.has_expired(booking.period.start_ms) || is_displaced) && !hands_over
+        (current.has_expired(booking.period.start) || is_displaced) && !hands_over
     };
     // An offer may have resources of any reservation that its framework can use.
     let used = account.holds().iter().filter(|(key, held)| {
@@ -123,12 +125,12 @@ pub(super) fn check_next_booking(
     });
     for current in used.filter_map(|(key, _)| cache.reservations.get(key)) {
         if let Some(next) = account
-            .bookings_before(until_ms)
+            .bookings_before(until)
             .find(|booking| loses_to(current, booking))
         {
             return Err(PlacementObstacle::Booked(
                 next.reservation.clone(),
-                next.period.start_ms,
+                next.period.start,
             ));
         }
     }
@@ -145,16 +147,13 @@ pub(super) fn check_holds(
 ) -> Result<(), PlacementObstacle> {
     let mut left = Cow::Borrowed(free);
     if source.is_none() && !account.bookings().is_empty() {
-        let leaves_ms = account.leaves_with_nominees_ms(request.bypass.leaves_ms);
-        left = Cow::Owned(left.saturating_sub(&account.booked(leaves_ms)));
+        let leaves_at = account.leaves_with_nominees(request.bypass.leaves_at);
+        left = Cow::Owned(left.saturating_sub(&account.booked(leaves_at)));
         let is_short = !request.fits(&left);
-        let mut bookings = account.bookings_before(leaves_ms);
+        let mut bookings = account.bookings_before(leaves_at);
         if let Some(first) = bookings.find(|booking| is_short || booking.exclusive) {
             let reservation = first.reservation.clone();
-            return Err(PlacementObstacle::Booked(
-                reservation,
-                first.period.start_ms,
-            ));
+            return Err(PlacementObstacle::Booked(reservation, first.period.start));
         }
     }
     let reservation = source.as_ref().and_then(|key| account.holds().get(key));

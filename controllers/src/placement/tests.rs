@@ -16,7 +16,7 @@ type LedgerOp = (u8, usize, u16, u16);
 
 fn observe(cache: &mut ObjectCache, plural: &str, object: &Value) {
     let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(object)));
-    cache.apply(seen.unwrap().unwrap(), 0);
+    cache.apply(seen.unwrap().unwrap(), UnixMillis::EPOCH);
 }
 
 fn agent(cache: &mut ObjectCache, ledger: &mut Ledger, name: &str, spec: &Value) {
@@ -48,7 +48,7 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         domain: None,
         failures: None,
         strategy,
-        expected_ms: None,
+        expected_duration: None,
         has_pool_time_limit: false,
         bypass: HoldBypass::NONE,
         is_placeholder: false,
@@ -64,7 +64,7 @@ fn exhaustive_search(
 ) -> Option<(ObjectName, ResourceSource)> {
     let found = cache.agents.iter().filter_map(|agent| {
         let account = ledger.get(&agent.name)?;
-        let source = check_fit(cache, agent, account, request, 0).ok()?;
+        let source = check_fit(cache, agent, account, request, UnixMillis::EPOCH).ok()?;
         let load = match source {
             Some(_) => account.load(),
             None => account.load_with(request.resources),
@@ -100,7 +100,7 @@ fn apply_op(
                 pool: pool.into(),
                 resources: amount(cpus / 2, mem / 2),
                 exclusive: false,
-                nominee_leaves_ms: 0,
+                nominee_leaves_at: UnixMillis::EPOCH,
             };
             ledger.set_hold(&name, &reservation, (cpus > 2).then_some(held));
         }
@@ -145,7 +145,7 @@ proptest! {
             for (pool, strategy) in [("a.b", Strategy::Spread), ("a", Strategy::Pack), ("c", Strategy::Pack), ("c", Strategy::Spread)] {
                 let query = request(&shape, pool, strategy);
                 let expected = exhaustive_search(&cache, &ledger, &query);
-                prop_assert_eq!(choose(&cache, &ledger, &query, None, 0), expected);
+                prop_assert_eq!(choose(&cache, &ledger, &query, None, UnixMillis::EPOCH), expected);
             }
         }
     }
@@ -240,11 +240,17 @@ fn each_placement_rule_takes_effect() {
         task(&mut cache, "t", app, &spec);
         let task = cache.tasks.get(&ObjectKey::new("default", "t")).unwrap();
         let query = request(&task.shape, "p", Strategy::Spread);
-        let found = choose(&cache, &ledger, &query, None, 0).map(|(name, _)| name);
+        let found = choose(&cache, &ledger, &query, None, UnixMillis::EPOCH).map(|(name, _)| name);
         assert_eq!(found.as_deref(), chosen, "{spec}");
         if let Some(first) = first {
             let agent = cache.agents.get("n1").unwrap();
-            let refused = check_fit(&cache, agent, ledger.get("n1").unwrap(), &query, 0);
+            let refused = check_fit(
+                &cache,
+                agent,
+                ledger.get("n1").unwrap(),
+                &query,
+                UnixMillis::EPOCH,
+            );
             assert_eq!(
                 refused.unwrap_err().message().as_deref(),
                 Some(first),
@@ -269,7 +275,7 @@ fn added_and_removed_tasks_are_counted_once() {
     let tasks: Vec<_> = cache.tasks.iter().cloned().collect();
     let place = |ledger: &Ledger| {
         let query = request(&tasks[0].shape, "p", Strategy::Spread);
-        choose(&cache, ledger, &query, None, 0).map(|(name, _)| name.to_string())
+        choose(&cache, ledger, &query, None, UnixMillis::EPOCH).map(|(name, _)| name.to_string())
     };
     assert_eq!(place(&ledger).as_deref(), Some("n1"));
     ledger.add_task(&"n1".into(), &tasks[0]);
@@ -338,7 +344,14 @@ fn a_bridged_task_avoids_an_agent_without_pod_addresses() {
             .shape;
         let n1 = cache.agents.get(&ObjectName::from("n1")).unwrap();
         let query = request(shape, "default", Strategy::Spread);
-        let fits = check_fit(&cache, n1, ledger.account(&n1.name), &query, 0).is_ok();
+        let fits = check_fit(
+            &cache,
+            n1,
+            ledger.account(&n1.name),
+            &query,
+            UnixMillis::EPOCH,
+        )
+        .is_ok();
         assert_eq!(fits, expected, "{mode} {reason}");
     }
 }
@@ -360,7 +373,7 @@ fn a_bridged_task_prefers_an_agent_without_a_network_condition() {
         task(&mut cache, "t", "web", &json!({"network": {"mode": mode}}));
         let task = cache.tasks.get(&ObjectKey::new("default", "t")).unwrap();
         let query = request(&task.shape, "default", Strategy::Spread);
-        let (chosen, _) = choose(&cache, &ledger, &query, None, 0).unwrap();
+        let (chosen, _) = choose(&cache, &ledger, &query, None, UnixMillis::EPOCH).unwrap();
         assert_eq!(&*chosen != "n1", is_avoided, "{mode} {status}");
     }
 }

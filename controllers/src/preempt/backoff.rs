@@ -1,19 +1,22 @@
 //! Backoff for task classes whose victim search failed, and the reason, which `stoa why` shows.
 
+use manifests::duration::Span;
+
 use super::{NoVictims, PreemptionContext, Preemptor, ReadyNomination};
 use crate::model::ObjectKey;
 use crate::queue::TaskClass;
+use crate::time::UnixMillis;
 
 /// Initial backoff for a task class whose search found no eligible victims. The backoff doubles
 /// after each failed search.
-pub(super) const BACKOFF_MS: u64 = 1_000;
+pub(super) const BACKOFF: Span = Span::from_secs(1);
 
 /// Maximum backoff. It is added to the time that a pool may wait for its guarantee.
-const BACKOFF_MAX_MS: u64 = 4_000;
+const BACKOFF_MAX: Span = Span::from_secs(4);
 
 /// Maximum backoff after the unit did not fit although its victims were evicted. Each further
 /// attempt costs more tasks their runs.
-const WASTED_BACKOFF_MAX_MS: u64 = 60_000;
+const WASTED_BACKOFF_MAX: Span = Span::from_mins(1);
 
 /// Backoff state after a search that found no victims.
 #[derive(Debug)]
@@ -22,23 +25,23 @@ pub(super) struct FailedSearch {
     /// failed, and the time of the last overrun, or of the search if there were offers. While they are unchanged, a new search would fail
     /// too.
     fingerprint: [u64; 4],
-    until_ms: u64,
-    backoff_ms: u64,
+    until: UnixMillis,
+    backoff: Span,
     reason: NoVictims,
 }
 
 impl PreemptionContext<'_> {
     /// Returns what a failed search depends on. See `FailedSearch::fingerprint`.
     pub(super) fn fingerprint(&self, policy_changes: u64) -> [u64; 4] {
-        let last_overrun = self.cache.overrun_tasks(self.now_ms).last();
+        let last_overrun = self.cache.overrun_tasks(self.now).last();
         // Whether an offer may be rescinded changes with time.
-        let time_ms = if self.offers.is_empty() {
-            last_overrun.map_or(0, |(at_ms, _)| at_ms)
+        let time = if self.offers.is_empty() {
+            last_overrun.map_or(UnixMillis::EPOCH, |(at, _)| at)
         } else {
-            self.now_ms
+            self.now
         };
         let churn = self.cache.task_churn();
-        [self.ledger.stamp(), churn, policy_changes, time_ms]
+        [self.ledger.stamp(), churn, policy_changes, time.ms()]
     }
 }
 
@@ -51,39 +54,43 @@ impl Preemptor {
         id: &(ObjectKey, TaskClass),
         fingerprint: [u64; 4],
         is_urgent: bool,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
         let Some(failed_search) = self.failed.get(id) else {
             return true;
         };
         let is_unchanged = failed_search.fingerprint == fingerprint;
-        let until_ms = match failed_search.reason {
-            NoVictims::MinimumRunTime(end_ms) if is_unchanged => end_ms,
+        let until = match failed_search.reason {
+            NoVictims::MinimumRunTime(end) if is_unchanged => end,
             _ if is_unchanged => return false,
-            NoVictims::DidNotFit => failed_search.until_ms,
+            NoVictims::DidNotFit => failed_search.until,
             NoVictims::NotEnabled
             | NoVictims::NoneEligible
             | NoVictims::NotEnough
             | NoVictims::MinimumRunTime(_)
             | NoVictims::Budget(_) => {
                 if is_urgent {
-                    now_ms
+                    now
                 } else {
-                    failed_search.until_ms
+                    failed_search.until
                 }
             }
         };
-        if now_ms < until_ms {
-            self.wake_at(until_ms);
+        if now < until {
+            self.wake_at(until);
         }
-        now_ms >= until_ms
+        now >= until
     }
 
     /// Backs off preemption for the class, because its unit did not fit in the freed capacity after
     /// all.
-    pub(crate) fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
+    pub(crate) fn record_failed_nomination(
+        &mut self,
+        nomination: &ReadyNomination,
+        now: UnixMillis,
+    ) {
         let id = (nomination.framework.clone(), nomination.unit.class.clone());
-        self.back_off(id, [0; 4], NoVictims::DidNotFit, now_ms);
+        self.back_off(id, [0; 4], NoVictims::DidNotFit, now);
     }
 
     /// Records a failed search.
@@ -92,46 +99,46 @@ impl Preemptor {
         id: (ObjectKey, TaskClass),
         fingerprint: [u64; 4],
         reason: NoVictims,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         // Finding that a unit may not preempt at all costs no search.
         let last = self
             .failed
             .get(&id)
             .filter(|last| last.reason != NoVictims::NotEnabled);
-        let max_ms = if reason == NoVictims::DidNotFit {
-            WASTED_BACKOFF_MAX_MS
+        let max = if reason == NoVictims::DidNotFit {
+            WASTED_BACKOFF_MAX
         } else {
-            BACKOFF_MAX_MS
+            BACKOFF_MAX
         };
-        let backoff_ms = last.map_or(BACKOFF_MS, |last| (last.backoff_ms * 2).min(max_ms));
+        let backoff = last.map_or(BACKOFF, |last| (last.backoff * 2).min(max));
         self.has_new_failure |= self.failure_of(&id) != Some(&reason);
-        if let NoVictims::MinimumRunTime(end_ms) = reason {
-            self.wake_at(end_ms);
+        if let NoVictims::MinimumRunTime(end) = reason {
+            self.wake_at(end);
         }
         let failed_search = FailedSearch {
             fingerprint,
-            until_ms: now_ms + backoff_ms,
-            backoff_ms,
+            until: now + backoff,
+            backoff,
             reason,
         };
         self.failed.insert(id, failed_search);
     }
 
-    /// Searches again for the class when its backoff ends, or at `at_ms` if that is earlier.
-    pub(super) fn retry_by(&mut self, id: &(ObjectKey, TaskClass), at_ms: Option<u64>) {
+    /// Searches again for the class when its backoff ends, or at `at` if that is earlier.
+    pub(super) fn retry_by(&mut self, id: &(ObjectKey, TaskClass), at: Option<UnixMillis>) {
         if let Some(last) = self.failed.get_mut(id) {
-            let until_ms = at_ms.map_or(last.until_ms, |at_ms| at_ms.min(last.until_ms));
-            last.until_ms = until_ms;
-            self.wake_at(until_ms);
+            let until = at.map_or(last.until, |at| at.min(last.until));
+            last.until = until;
+            self.wake_at(until);
         }
     }
 
     /// Whether the class backs off because its last nomination was in vain.
-    pub(super) fn is_backing_off(&self, id: &(ObjectKey, TaskClass), now_ms: u64) -> bool {
+    pub(super) fn is_backing_off(&self, id: &(ObjectKey, TaskClass), now: UnixMillis) -> bool {
         self.failed
             .get(id)
-            .is_some_and(|last| last.reason == NoVictims::DidNotFit && now_ms < last.until_ms)
+            .is_some_and(|last| last.reason == NoVictims::DidNotFit && now < last.until)
     }
 
     /// Lets the next pass search again for the framework, whose placeholders have changed.

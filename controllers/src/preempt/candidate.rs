@@ -8,6 +8,7 @@ use manifests::resources::Resources;
 
 use crate::model::{CachedTask, ObjectName, sum_scalars};
 use crate::object_cache::VictimRank;
+use crate::time::UnixMillis;
 
 /// Maximum victim groups considered for one shortage, cheapest first.
 const GROUPS_MAX: usize = 128;
@@ -27,7 +28,7 @@ pub(super) struct EvictionCost {
     priority_sum: i64,
     non_restarting: usize,
     /// When the oldest task was created.
-    created: Reverse<u64>,
+    created: Reverse<UnixMillis>,
 }
 
 impl EvictionCost {
@@ -42,7 +43,7 @@ impl EvictionCost {
             count: 0,
             priority_sum: 0,
             non_restarting: 0,
-            created: Reverse(u64::MAX),
+            created: Reverse(UnixMillis::NEVER),
         };
         tasks.into_iter().fold(none, |sum, task| Self {
             rank: sum.rank.max(VictimRank::from_task(task)),
@@ -52,7 +53,7 @@ impl EvictionCost {
             count: sum.count + 1,
             priority_sum: sum.priority_sum + i64::from(task.priority),
             non_restarting: sum.non_restarting + usize::from(!task.restarts),
-            created: sum.created.max(Reverse(task.meta.created_ms)),
+            created: sum.created.max(Reverse(task.meta.created_at)),
         })
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::victim_search::PreemptionPlan;
@@ -11,6 +12,7 @@ use super::{PreemptionContext, ReadyNomination};
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold};
+use crate::time::UnixMillis;
 
 use crate::placement::{ColocatedRequest, HoldBypass, check_agent};
 use crate::queue::SchedulingUnit;
@@ -18,11 +20,11 @@ use crate::tracked_offers::TrackedOffer;
 
 /// Maximum time to wait for the victims to terminate. A victim may use its full grace period, but
 /// after this long its agent is probably broken, and another agent should be tried.
-const VICTIM_TIMEOUT_MS: u64 = 600_000;
+const VICTIM_TIMEOUT: Span = Span::from_mins(10);
 
 /// Maximum time to wait for the ledger to show the freed capacity once the victims are gone. After
 /// this long, other tasks are assumed to have taken the capacity.
-const CAPACITY_TIMEOUT_MS: u64 = 5_000;
+const CAPACITY_TIMEOUT: Span = Span::from_secs(5);
 
 /// The state of a nomination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +44,8 @@ pub(super) struct Nomination {
     pub(super) target: ReadyNomination,
     /// The resources held on each agent.
     needed: BTreeMap<ObjectName, Resources>,
-    /// See [`HoldBypass::leaves_ms`].
-    leaves_ms: Option<u64>,
+    /// See [`HoldBypass::leaves_at`].
+    leaves_at: Option<UnixMillis>,
     victims: Vec<Arc<CachedTask>>,
     /// Tasks that were terminating already, and whose capacity the unit may need too.
     awaited: Vec<Arc<CachedTask>>,
@@ -51,7 +53,7 @@ pub(super) struct Nomination {
     conflicts: Vec<Arc<CachedTask>>,
     /// The offers that are rescinded for the unit.
     offers: Vec<ObjectKey>,
-    until_ms: u64,
+    until: UnixMillis,
     /// Whether the victims and the awaited tasks have terminated.
     all_gone: bool,
     /// Whether a victim's eviction was rejected.
@@ -63,7 +65,7 @@ impl Nomination {
         framework: &ObjectKey,
         unit: SchedulingUnit,
         plan: PreemptionPlan,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         let is_free = plan.victims.is_empty() && plan.awaited.is_empty() && plan.offers.is_empty();
         Self {
@@ -81,7 +83,7 @@ impl Nomination {
                     || plan.awaited.iter().any(|task| task.is_evicting()),
             },
             needed: plan.needed,
-            leaves_ms: plan.leaves_ms,
+            leaves_at: plan.leaves_at,
             victims: plan
                 .victims
                 .into_iter()
@@ -90,11 +92,7 @@ impl Nomination {
             awaited: plan.awaited,
             conflicts: plan.conflicts,
             offers: plan.offers,
-            until_ms: if is_free {
-                now_ms
-            } else {
-                now_ms + VICTIM_TIMEOUT_MS
-            },
+            until: if is_free { now } else { now + VICTIM_TIMEOUT },
             all_gone: false,
             eviction_rejected: false,
         }
@@ -123,8 +121,8 @@ impl Nomination {
         self.victims.iter().map(|task| &task.key)
     }
 
-    pub(super) fn next_ms(&self) -> u64 {
-        self.until_ms
+    pub(super) fn next_wake(&self) -> UnixMillis {
+        self.until
     }
 
     /// Whether all tasks of the unit are still pending with the same request, and their agents can
@@ -134,7 +132,7 @@ impl Nomination {
             cache,
             ledger,
             queue,
-            now_ms,
+            now,
             ..
         } = context;
         let ReadyNomination {
@@ -150,7 +148,7 @@ impl Nomination {
             let member = ColocatedRequest::new(vec![task], None)?;
             let request =
                 member.placement(cache, cache.pools.get(&self.target.pool)?, HoldBypass::NONE);
-            check_agent(agent, ledger.account(&agent.name), &request, *now_ms).ok()
+            check_agent(agent, ledger.account(&agent.name), &request, *now).ok()
         };
         self.target.unit.tasks.iter().all(|task| {
             let now = cache.queued_task(&task.key);
@@ -166,7 +164,7 @@ impl Nomination {
     pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger, shares: &mut Shares) {
         for (agent, resources) in &self.needed {
             let held = ReservationHold {
-                nominee_leaves_ms: self.leaves_ms.unwrap_or(u64::MAX),
+                nominee_leaves_at: self.leaves_at.unwrap_or(UnixMillis::NEVER),
                 ..ReservationHold::for_no_pool(resources.clone())
             };
             ledger.set_hold(agent, hold, Some(held));
@@ -199,7 +197,8 @@ impl Nomination {
     /// Records that the eviction of this task was rejected.
     pub(super) fn record_rejection(&mut self, victim: &ObjectKey) {
         if self.victims().any(|known| known == victim) {
-            (self.eviction_rejected, self.until_ms) = (true, 0);
+            self.eviction_rejected = true;
+            self.until = UnixMillis::EPOCH;
         }
     }
 
@@ -209,7 +208,7 @@ impl Nomination {
         context: &PreemptionContext<'_>,
     ) -> NominationState {
         let cache = context.cache;
-        let now_ms = context.now_ms;
+        let now = context.now;
         let ledger = &*context.ledger;
         let shares = &*context.shares;
         if self.eviction_rejected {
@@ -231,11 +230,11 @@ impl Nomination {
         if victims_gone && !self.all_gone && !self.awaited.iter().any(runs) {
             self.all_gone = true;
             // An offer releases its charge as it closes, unless it was accepted in time.
-            self.until_ms = now_ms
+            self.until = now
                 + if self.target.only_offers {
-                    0
+                    Span::ZERO
                 } else {
-                    CAPACITY_TIMEOUT_MS
+                    CAPACITY_TIMEOUT
                 };
         }
         let free = |(agent, capacity): (&ObjectName, &Resources)| {
@@ -249,7 +248,7 @@ impl Nomination {
                 // A fixed port outside the agent's range is never among its free resources.
                 let mut needed = capacity.clone();
                 needed.set_ports(capacity.ports().intersection(account.total().ports()));
-                let booked = account.booked(account.leaves_with_nominees_ms(self.leaves_ms));
+                let booked = account.booked(account.leaves_with_nominees(self.leaves_at));
                 account
                     .free(&None)
                     .saturating_sub(&booked)
@@ -264,7 +263,7 @@ impl Nomination {
             .any(|task| ledger.counts_for_affinity(task));
         if victims_gone && !has_conflict && self.needed.iter().all(free) && within_limits() {
             NominationState::Ready
-        } else if now_ms >= self.until_ms {
+        } else if now >= self.until {
             NominationState::Failed
         } else {
             NominationState::Waiting

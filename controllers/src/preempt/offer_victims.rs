@@ -25,6 +25,7 @@ use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName};
 use crate::object_cache::VictimRank;
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::SchedulingUnit;
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 /// Maximum number of offers that one search considers for each task of the unit, and in total.
@@ -38,12 +39,12 @@ const OLDEST_MAX: usize = 32;
 const SPARED_MAX: usize = 16;
 
 /// Returns when the next of the oldest offers becomes unused.
-pub(super) fn next_unused_ms(offers: &OfferIndex, now_ms: u64) -> Option<u64> {
+pub(super) fn next_unused(offers: &OfferIndex, now: UnixMillis) -> Option<UnixMillis> {
     let times = offers
         .by_expiry()
         .take(OLDEST_MAX)
-        .map(|offer| offer.unused_ms());
-    times.filter(|at_ms| now_ms < *at_ms).min()
+        .map(|offer| offer.unused_at());
+    times.filter(|at| now < *at).min()
 }
 
 /// The result of a search for one unit.
@@ -172,7 +173,7 @@ impl<'a> UnitSearch<'_, 'a> {
             context.shares,
             self.pool,
             (self.unit, is_holder),
-            context.now_ms,
+            context.now,
         );
         let found = if may_evict && !policy.has_victims() {
             Err(NoVictims::NotEnabled)
@@ -373,7 +374,7 @@ impl<'a> UnitSearch<'_, 'a> {
     }
 
     fn is_unused(&self, offer: &TrackedOffer) -> bool {
-        offer.unused_ms() <= self.context.now_ms
+        offer.unused_at() <= self.context.now
     }
 
     /// Returns what rescinding the offer costs, or `None` if it is not to be had.
@@ -388,7 +389,7 @@ impl<'a> UnitSearch<'_, 'a> {
             cache,
             shares,
             ledger,
-            now_ms,
+            now,
             ..
         } = &*self.context;
         let is_own = offer.target.framework == own.framework;
@@ -403,7 +404,7 @@ impl<'a> UnitSearch<'_, 'a> {
         if offer.must_rescind || self.unit.is_critical() {
             return Some(OfferCost::Free);
         }
-        if offer.is_protected_at(*now_ms) && !is_own {
+        if offer.is_protected_at(*now) && !is_own {
             let is_owed =
                 is_within_guarantee(cache, shares, &offer.pool, &own.pool, &offer.charged);
             return (!is_owed).then_some(if is_guaranteed {

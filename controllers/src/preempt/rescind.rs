@@ -47,7 +47,7 @@ impl Preemptor {
             let Some((framework, unit)) = framework.zip(unit) else {
                 continue;
             };
-            if is_rescinding || self.is_backing_off(&id, context.now_ms) {
+            if is_rescinding || self.is_backing_off(&id, context.now) {
                 continue;
             }
             let found = self.search(context, &mut pass, framework, &unit, |search| {

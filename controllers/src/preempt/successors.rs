@@ -4,15 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::{PreemptionContext, Preemptor, ReadyNomination};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, sum_scalars};
 use crate::object_cache::ObjectDelta;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::time::UnixMillis;
 
 /// How long the capacity is kept. It is idle for that long after a workload is scaled down.
-const SUCCESSOR_MS: u64 = 10_000;
+const SUCCESSOR_WAIT: Span = Span::from_secs(10);
 
 /// The capacity of a deleted Pod.
 #[derive(Debug)]
@@ -21,7 +23,7 @@ pub(super) struct SuccessorHold {
     pool: ObjectName,
     pub(super) agent: ObjectName,
     resources: Resources,
-    pub(super) until_ms: u64,
+    pub(super) until: UnixMillis,
 }
 
 impl Preemptor {
@@ -56,7 +58,7 @@ impl Preemptor {
         let held = ReservationHold::for_no_pool(resources.clone());
         context.ledger.set_hold(agent, &key, Some(held));
         context.shares.nominate(pool, &resources, true);
-        let until_ms = context.now_ms + SUCCESSOR_MS;
+        let until = context.now + SUCCESSOR_WAIT;
         self.successors.insert(
             key,
             SuccessorHold {
@@ -64,7 +66,7 @@ impl Preemptor {
                 pool: pool.clone(),
                 agent: agent.clone(),
                 resources,
-                until_ms,
+                until,
             },
         );
     }
@@ -88,7 +90,7 @@ impl Preemptor {
                 .pending_in(&hold.workload)
                 .filter(|task| !is_taken(task));
             let Some(unit) = pending.find_map(|task| queued_unit(queue, task)) else {
-                return hold.until_ms <= context.now_ms;
+                return hold.until <= context.now;
             };
             // A much larger Pod waits for its turn like any other.
             let is_similar =

@@ -26,6 +26,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::Preemption;
 use manifests::resources::{Milli, Ratio, Resources};
 
@@ -36,9 +37,10 @@ use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, RequeueCause, sum_scalars};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::queue::SchedulingUnit;
+use crate::time::UnixMillis;
 
 /// A task that has run this long is no longer taken for part of a cycle of preemptions.
-const SETTLED_MS: u64 = 3_600_000;
+const SETTLED_AFTER: Span = Span::from_hours(1);
 
 /// What each pool is about to lose to evictions.
 pub(super) type LostByPool<'a> = BTreeMap<&'a ObjectName, Resources>;
@@ -60,7 +62,7 @@ pub(super) struct VictimPolicy<'a> {
     was_reclaimed: bool,
     /// The number of the unit's earlier runs, if the last was preempted for whatever reason.
     preempted_attempt: Option<u32>,
-    now_ms: u64,
+    now: UnixMillis,
     /// The unit's rank: the lowest of its tasks, since all of them benefit.
     rank: VictimRank,
     /// Whether the unit may preempt down to fair shares.
@@ -73,7 +75,7 @@ pub(super) struct VictimPolicy<'a> {
     /// Whether it may evict any other task. A revocable unit may not.
     preempts: bool,
     /// The earliest end of a minimum run time that has spared a task so far.
-    pub(super) min_run_end_ms: Cell<Option<u64>>,
+    pub(super) min_run_end: Cell<Option<UnixMillis>>,
 }
 
 /// Whether the pool's settings can ever cause preemption.
@@ -136,7 +138,7 @@ impl<'a> VictimPolicy<'a> {
         shares: &'a Shares,
         pool: &'a CachedPool,
         (unit, is_holder): (&SchedulingUnit, bool),
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         let lowest = unit
             .tasks
@@ -175,7 +177,7 @@ impl<'a> VictimPolicy<'a> {
         Self {
             is_holder,
             preempts: lowest.non_revocable && unit.tasks.iter().all(|task| !task.never_preempts),
-            min_run_end_ms: Cell::new(None),
+            min_run_end: Cell::new(None),
             is_critical: unit.is_critical(),
             spared: placeholder.map(|task| task.framework.clone()),
             cache,
@@ -188,7 +190,7 @@ impl<'a> VictimPolicy<'a> {
                 .collect(),
             was_reclaimed,
             preempted_attempt,
-            now_ms,
+            now,
             for_share: levels.any(|level| level.preempts_for_share),
             total,
         }
@@ -204,19 +206,19 @@ impl<'a> VictimPolicy<'a> {
 
     /// Whether the group is evicted because it has overrun held capacity.
     pub(super) fn has_overrun(&self, group: &VictimGroup<'_>) -> bool {
-        self.is_holder && group.tasks.iter().any(|task| task.has_overrun(self.now_ms))
+        self.is_holder && group.tasks.iter().any(|task| task.has_overrun(self.now))
     }
 
     /// Whether the group has had the minimum run time of its pool.
     fn has_run_enough(&self, group: &VictimGroup<'_>) -> bool {
         let ends = group.tasks.iter();
-        let end_ms = ends
-            .filter_map(|task| self.cache.preemptible_ms(task))
+        let end = ends
+            .filter_map(|task| self.cache.preemptible_at(task))
             .max();
-        let end_ms = end_ms.filter(|end_ms| self.now_ms < *end_ms);
-        let earliest = self.min_run_end_ms.get().into_iter().chain(end_ms).min();
-        self.min_run_end_ms.set(earliest);
-        end_ms.is_none()
+        let end = end.filter(|end| self.now < *end);
+        let earliest = self.min_run_end.get().into_iter().chain(end).min();
+        self.min_run_end.set(earliest);
+        end.is_none()
     }
 
     /// Whether the unit fits within a guarantee, or is critical.
@@ -312,7 +314,7 @@ impl<'a> VictimPolicy<'a> {
         let is_recent = |attempt: u32| {
             let mut tasks = group.tasks.iter();
             tasks.any(|task| {
-                task.attempt >= attempt && self.now_ms < task.started_ms.saturating_add(SETTLED_MS)
+                task.attempt >= attempt && self.now < task.started_at.saturating_add(SETTLED_AFTER)
             })
         };
         let above = self_and_ancestors(group.pool).filter_map(|level| self.cache.pools.get(level));

@@ -22,6 +22,7 @@ use crate::model::{CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{ColocatedRequest, HoldBypass};
 use crate::queue::SchedulingUnit;
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// Tasks to evict together, and why.
@@ -46,8 +47,8 @@ pub(super) struct PreemptionPlan {
     pub(super) offers: Vec<ObjectKey>,
     /// Whether the unit fits within a guarantee, or is critical.
     pub(super) is_owed: bool,
-    /// See [`HoldBypass::leaves_ms`].
-    pub(super) leaves_ms: Option<u64>,
+    /// See [`HoldBypass::leaves_at`].
+    pub(super) leaves_at: Option<UnixMillis>,
 }
 
 /// What is about to be released, besides the tasks that the cache shows as terminating.
@@ -71,7 +72,7 @@ pub(crate) enum NoVictims {
     /// It did not fit after the last preemption for it.
     DidNotFit,
     /// A task that it could evict has not had its pool's minimum run time until then.
-    MinimumRunTime(u64),
+    MinimumRunTime(UnixMillis),
     /// This disruption budget forbids an eviction.
     Budget(ObjectKey),
 }
@@ -82,7 +83,7 @@ pub(super) struct VictimSearch<'a> {
     cache: &'a ObjectCache,
     ledger: &'a Ledger,
     shares: &'a Shares,
-    now_ms: u64,
+    now: UnixMillis,
     /// `None` if the search neither evicts tasks nor waits for terminating ones.
     budgets: Option<&'a DisruptionBudgets>,
     ignores_budgets: bool,
@@ -142,18 +143,18 @@ impl<'a> VictimSearch<'a> {
             cache: context.cache,
             ledger: context.ledger,
             shares: context.shares,
-            now_ms: context.now_ms,
+            now: context.now,
             budgets,
             policy,
             unit,
             // A nominated task is not recorded as backfill, so nothing would evict it for the holder.
             bypass: HoldBypass {
-                delays_ms: None,
+                delays_by: None,
                 ..context.starvation.bypass(
                     (context.cache, context.shares, context.queue),
                     policy.pool,
                     unit,
-                    context.now_ms,
+                    context.now,
                 )
             },
             ignores_budgets: false,
@@ -190,8 +191,8 @@ impl<'a> VictimSearch<'a> {
             self.ignores_budgets = true;
             found = self.cheapest_draft(&start, &members);
         }
-        let draft = found.ok_or_else(|| match self.policy.min_run_end_ms.get() {
-            Some(end_ms) => NoVictims::MinimumRunTime(end_ms),
+        let draft = found.ok_or_else(|| match self.policy.min_run_end.get() {
+            Some(end) => NoVictims::MinimumRunTime(end),
             None => self.obstacle.borrow().clone(),
         })?;
         let is_limited = !self
@@ -211,7 +212,7 @@ impl<'a> VictimSearch<'a> {
         Ok(PreemptionPlan {
             offers: self.offers.iter().map(|offer| offer.key.clone()).collect(),
             is_owed: self.policy.is_owed(),
-            leaves_ms: self.bypass.leaves_ms,
+            leaves_at: self.bypass.leaves_at,
             pool: self.policy.pool.name.clone(),
             agents: draft.agents,
             needed: draft.needed,
@@ -350,7 +351,7 @@ impl<'a> VictimSearch<'a> {
             .cache
             .by_rank()
             .take_while(move |(rank, _)| may_evict && policy.is_eligible_rank(*rank));
-        let overrun = self.cache.overrun_tasks(self.now_ms);
+        let overrun = self.cache.overrun_tasks(self.now);
         let overrun = overrun.take_while(move |_| may_evict && policy.is_holder);
         overrun
             .filter_map(|(_, task)| task.agent.as_ref())

@@ -3,17 +3,20 @@
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
+
 use super::SchedulingUnit;
 use crate::model::{CachedGroup, ObjectKey};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// How long a group may hold up later tasks. Creating its tasks takes milliseconds, unless an
 /// admission webhook is slow.
-const FORMING_MAX_MS: u64 = 2_000;
+const FORMING_MAX: Span = Span::from_secs(2);
 
 /// When each group stops holding its place, by framework and `status.queuedAt`.
 #[derive(Debug, Default)]
-pub(super) struct FormingGroups(BTreeMap<(ObjectKey, i64), u64>);
+pub(super) struct FormingGroups(BTreeMap<(ObjectKey, i64), UnixMillis>);
 
 impl FormingGroups {
     /// Handles a change of a group. It gets a phase once its tasks exist or were rejected.
@@ -22,14 +25,14 @@ impl FormingGroups {
         cache: &ObjectCache,
         framework: &ObjectKey,
         group: &CachedGroup,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let Some(queued) = &group.status.queued_at else {
             return;
         };
         let key = (framework.clone(), queued.0.as_microsecond());
         if group.status.phase.is_none() && cache.groups.get(&group.key).is_some() {
-            self.0.entry(key).or_insert(now_ms + FORMING_MAX_MS);
+            self.0.entry(key).or_insert(now + FORMING_MAX);
         } else {
             self.0.remove(&key);
         }
@@ -47,12 +50,12 @@ impl FormingGroups {
     }
 
     /// Drops the groups that have taken too long. Returns their frameworks.
-    pub(super) fn expire(&mut self, now_ms: u64) -> Vec<ObjectKey> {
-        let expired = self.0.extract_if(.., |_, until_ms| *until_ms <= now_ms);
+    pub(super) fn expire(&mut self, now: UnixMillis) -> Vec<ObjectKey> {
+        let expired = self.0.extract_if(.., |_, until| *until <= now);
         expired.map(|((framework, _), _)| framework).collect()
     }
 
-    pub(super) fn next_ms(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
         self.0.values().min().copied()
     }
 }

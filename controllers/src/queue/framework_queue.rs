@@ -12,6 +12,7 @@ use manifests::resources::{Ratio, Resources};
 use super::TaskClass;
 use super::rank::{ClassRank, QueueOrder, TaskRank};
 use crate::model::{CachedTask, ObjectKey, TaskShape};
+use crate::time::UnixMillis;
 
 /// The pending tasks of one framework.
 #[derive(Debug)]
@@ -85,7 +86,7 @@ struct ClassQueue {
     /// since then.
     failed_at_stamp: Option<u64>,
     /// When the class was created, or a task last left it.
-    since_ms: u64,
+    since: UnixMillis,
 }
 
 impl ClassQueue {
@@ -135,7 +136,7 @@ impl FrameworkQueue {
         task: &CachedTask,
         arrival: u64,
         total: &Resources,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> (Arc<FrameworkClass>, TaskRank) {
         let rank = self.order.rank(task, arrival);
         let share = self.order.share(&task.shape, total);
@@ -161,7 +162,7 @@ impl FrameworkQueue {
                 is_blocked: false,
                 demand,
                 failed_at_stamp: None,
-                since_ms: now_ms,
+                since: now,
             }
         });
         let number = class_queue.number;
@@ -190,11 +191,11 @@ impl FrameworkQueue {
     }
 
     /// Removes a task from its class.
-    pub(super) fn remove(&mut self, class: &TaskClass, rank: TaskRank, now_ms: u64) {
+    pub(super) fn remove(&mut self, class: &TaskClass, rank: TaskRank, now: UnixMillis) {
         if let Some(class_queue) = self.class_queues.get(class) {
             self.tasks.remove(&(class_queue.number, rank));
         }
-        self.update_class(class, |class_queue| class_queue.since_ms = now_ms);
+        self.update_class(class, |class_queue| class_queue.since = now);
     }
 
     /// Modifies a class and reindexes it. Drops the class if it has no tasks.
@@ -314,7 +315,7 @@ impl FrameworkQueue {
 
     /// Returns the first `count` classes that wait for capacity, blocked or not, each with the time of its
     /// last progress.
-    pub(super) fn first_classes(&self, count: usize) -> Vec<(&TaskClass, u64)> {
+    pub(super) fn first_classes(&self, count: usize) -> Vec<(&TaskClass, UnixMillis)> {
         let sides = [&self.active, &self.blocked].into_iter();
         let waits = |(_, key): &(_, &Arc<FrameworkClass>)| {
             self.demand(&key.class)
@@ -329,7 +330,7 @@ impl FrameworkQueue {
             .take(count)
             .map(|(_, class_key)| &class_key.class);
         first
-            .filter_map(|class| Some((class, self.class_queues.get(class)?.since_ms)))
+            .filter_map(|class| Some((class, self.class_queues.get(class)?.since)))
             .collect()
     }
 

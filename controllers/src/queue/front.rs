@@ -4,6 +4,7 @@ use super::{FrameworkQueue, SchedulingQueue};
 use crate::fairness::Shares;
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// The number of tasks and gangs that are copied.
 const UNITS_MAX: usize = 256;
@@ -25,7 +26,7 @@ impl QueueFront {
         all: &SchedulingQueue,
         cache: &ObjectCache,
         shares: &Shares,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         let mut waiting = Vec::from_iter(
             all.frameworks
@@ -52,7 +53,7 @@ impl QueueFront {
                 for task in tasks {
                     front.queue.entry(task).arrival =
                         all.entries.get(task).map_or(0, |entry| entry.arrival);
-                    front.queue.enqueue_if_pending(cache, task, now_ms);
+                    front.queue.enqueue_if_pending(cache, task, now);
                 }
             }
             if let Some(copy) = front.queue.frameworks.get_mut(*framework) {

@@ -7,6 +7,7 @@ use super::{FrameworkQueue, QueueEntryState, SchedulingQueue, SchedulingUnit, Ta
 use crate::fairness::{Contender, NextRequest, Shares};
 use crate::model::{ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// The position of a pending task in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +19,8 @@ pub enum QueuePosition<'a> {
         /// The class.
         class: &'a TaskClass,
     },
-    /// Delayed until this time, in Unix milliseconds.
-    Parked(u64),
+    /// Delayed until this time.
+    Parked(UnixMillis),
 }
 
 impl SchedulingQueue {
@@ -32,7 +33,7 @@ impl SchedulingQueue {
                 framework: &class_key.framework,
                 class: &class_key.class,
             }),
-            QueueEntryState::Parked(at_ms) => Some(QueuePosition::Parked(*at_ms)),
+            QueueEntryState::Parked(at) => Some(QueuePosition::Parked(*at)),
 
             QueueEntryState::Claimed | QueueEntryState::Detached => None,
         }
@@ -110,7 +111,7 @@ impl SchedulingQueue {
         &self,
         framework: &ObjectKey,
         count: usize,
-    ) -> Vec<(&TaskClass, u64)> {
+    ) -> Vec<(&TaskClass, UnixMillis)> {
         let queue = self.frameworks.get(framework);
         queue
             .map(|queue| queue.first_classes(count))

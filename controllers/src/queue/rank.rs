@@ -23,6 +23,7 @@
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::{Preemption, QueuePolicy, Scheduler};
 use manifests::resources::{Ratio, Resources};
 
@@ -33,7 +34,7 @@ use crate::object_cache::{ObjectCache, to_millionths};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct QueueOrder {
     policy: QueuePolicy,
-    ageing_ms: Option<u64>,
+    ageing: Option<Span>,
     /// Whether one of the framework's pools preempts by priority.
     preempts: bool,
     /// Whether the framework has an external scheduler.
@@ -90,9 +91,9 @@ impl QueueOrder {
                 .is_some_and(|framework| framework.scheduler == Scheduler::External),
             preempts: pools.any(|pool| cache.pools.get(pool).is_some_and(preempts)),
             policy: own.or(pool.map(|pool| pool.policy)).unwrap_or_default(),
-            ageing_ms: pool
-                .and_then(|pool| pool.ageing_ms)
-                .filter(|ageing| *ageing > 0),
+            ageing: pool
+                .and_then(|pool| pool.ageing)
+                .filter(|ageing| *ageing > Span::ZERO),
         }
     }
 
@@ -131,18 +132,18 @@ impl QueueOrder {
     pub(super) fn rank(self, task: &CachedTask, arrival: u64) -> TaskRank {
         let created = task.queued_us / 1_000;
         let priority = i64::from(task.priority);
-        let duration_ms = task.expected_ms.map_or(i64::MAX, signed);
-        let (primary, secondary) = match (self.policy, self.ageing_ms) {
+        let duration = task.expected_duration.map_or(i64::MAX, signed);
+        let (primary, secondary) = match (self.policy, self.ageing) {
             (QueuePolicy::Fifo, _) => (0, 0),
             (QueuePolicy::Priority, None) => (-priority, 0),
             (QueuePolicy::Priority, Some(ageing)) => {
                 let ahead = priority.saturating_mul(signed(ageing));
                 (created.saturating_sub(ahead), -priority)
             }
-            (QueuePolicy::ShortestJobFirst, None) => (duration_ms, 0),
+            (QueuePolicy::ShortestJobFirst, None) => (duration, 0),
             (QueuePolicy::ShortestJobFirst, Some(ageing)) => (
-                created.saturating_add(duration_ms.min(signed(ageing))),
-                duration_ms,
+                created.saturating_add(duration.min(signed(ageing))),
+                duration,
             ),
             (QueuePolicy::LimitedPrice, _) => (-self.bid(task), -priority),
         };
@@ -188,8 +189,8 @@ impl QueueOrder {
     }
 }
 
-fn signed(ms: u64) -> i64 {
-    i64::try_from(ms).unwrap_or(i64::MAX)
+fn signed(span: Span) -> i64 {
+    i64::try_from(span.ms()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
@@ -199,6 +200,7 @@ mod tests {
 
     use super::*;
     use crate::model::Cacheable;
+    use crate::time::UnixMillis;
 
     fn task() -> CachedTask {
         let task = json!({
@@ -206,7 +208,7 @@ mod tests {
             "metadata": { "name": "t", "namespace": "n" },
             "spec": { "framework": "f", "command": ["true"] },
         });
-        CachedTask::parse(serde_json::from_value(task).unwrap(), 0)
+        CachedTask::parse(serde_json::from_value(task).unwrap(), UnixMillis::EPOCH)
     }
 
     /// Ranks are unique for any input, and a larger request never ranks earlier.
@@ -217,17 +219,21 @@ mod tests {
             ..task()
         };
         let priority = |priority| CachedTask { priority, ..task() };
-        let duration_ms = |expected_ms| CachedTask {
-            expected_ms,
+        let duration = |expected_duration| CachedTask {
+            expected_duration,
             ..task()
         };
         let bid = |bid| CachedTask { bid, ..task() };
-        let minute = Some(60_000);
-        let ever = Some(u64::MAX);
+        let minute = Some(Span::from_mins(1));
+        let ever = Some(Span::MAX);
         let priorities = || [i32::MAX, i32::MAX - 1, 1, 0, -1, i32::MIN].map(priority);
-        let durations = || [Some(0), Some(1), Some(60_000), None].map(duration_ms);
+        let durations = || {
+            [Some(0), Some(1), Some(60_000), None]
+                .map(|ms| ms.map(Span::from_ms))
+                .map(duration)
+        };
         let bids = [f64::INFINITY, 1e300, 2.0, 1e-9, 0.0, -1.0, f64::NAN].map(bid);
-        for (policy, ageing_ms, tasks) in [
+        for (policy, ageing, tasks) in [
             (QueuePolicy::Fifo, None, [0, 1, i64::MAX].map(age).to_vec()),
             (QueuePolicy::Priority, None, priorities().to_vec()),
             (QueuePolicy::Priority, minute, priorities().to_vec()),
@@ -239,7 +245,7 @@ mod tests {
         ] {
             let order = QueueOrder {
                 policy,
-                ageing_ms,
+                ageing,
                 ..QueueOrder::default()
             };
             let half = Ratio::new(1, 2).unwrap();

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use super::{QueueEntryState, QueueOrder, SchedulingQueue, TaskClass, classify};
 use crate::model::{CachedGroup, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::time::UnixMillis;
 
 impl SchedulingQueue {
     /// Reclassifies a group's tasks after the group changed. Its gang may now be complete, or
     /// already started.
-    pub(crate) fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
+    pub(crate) fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now: UnixMillis) {
         let framework = group.key.sibling(&group.spec.framework);
         let queue = self.frameworks.get(&framework);
-        self.forming.observe(cache, &framework, group, now_ms);
+        self.forming.observe(cache, &framework, group, now);
         let order = QueueOrder::for_framework(cache, &framework);
         let queued = queue.map(|queue| queue.members(&group.key));
         let mut keys: BTreeSet<ObjectKey> = queued.into_iter().flatten().collect();
@@ -28,7 +29,7 @@ impl SchedulingQueue {
             };
             if class_key.class != classify(cache, task, order) {
                 self.detach(&key);
-                self.enqueue_if_pending(cache, &key, now_ms);
+                self.enqueue_if_pending(cache, &key, now);
             }
         }
         if let Some(queue) = self.frameworks.get_mut(&framework) {
@@ -44,7 +45,7 @@ impl SchedulingQueue {
         &mut self,
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedTask>,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         if let Some(old) = &delta.old
             && let Some(new) = &delta.new
@@ -52,7 +53,7 @@ impl SchedulingQueue {
             && !old.is_evicting()
             && let Some(group) = cache.group_of(new)
         {
-            self.regroup(cache, group, now_ms);
+            self.regroup(cache, group, now);
         }
     }
 
@@ -61,7 +62,7 @@ impl SchedulingQueue {
         &mut self,
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedTask>,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let task = delta.latest();
         let Some(gang) = task.pod_group().and(task.group.as_ref()) else {
@@ -83,7 +84,7 @@ impl SchedulingQueue {
             if matches!(state, Some(QueueEntryState::Queued(key, _)) if (key.class == class) != is_gang)
             {
                 self.detach(&pod.key);
-                self.enqueue(cache, pod, now_ms);
+                self.enqueue(cache, pod, now);
             }
         }
         if let Some(queue) = self.frameworks.get_mut(&task.framework) {

@@ -11,7 +11,7 @@ use crate::object_cache::{CacheChange, ListWatchEvent, WatchedEvent};
 struct QueueFixture {
     cache: ObjectCache,
     queue: SchedulingQueue,
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 fn framework() -> ObjectKey {
@@ -33,7 +33,7 @@ impl QueueFixture {
 
     /// Stores an object, created at the current second.
     fn put(&mut self, plural: &str, kind: &str, name: &str, spec: &Value) {
-        let created = crate::txn::format_time(self.now_ms);
+        let created = crate::txn::format_time(self.now);
         self.observe(
             plural,
             &json!({
@@ -45,9 +45,9 @@ impl QueueFixture {
 
     fn observe(&mut self, plural: &str, object: &Value) {
         let watched = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(object))).unwrap();
-        for change in self.cache.apply(watched.unwrap(), self.now_ms) {
+        for change in self.cache.apply(watched.unwrap(), self.now) {
             if let CacheChange::Task(delta) = &change {
-                self.queue.observe(&self.cache, delta, self.now_ms);
+                self.queue.observe(&self.cache, delta, self.now);
             }
         }
     }
@@ -136,7 +136,7 @@ fn each_policy_has_its_order() {
         let mut fixture = QueueFixture::new(&pool);
         for (name, fields) in ["a", "b", "c", "d"].iter().zip(&fields) {
             fixture.task(name, fields);
-            fixture.now_ms += 60_000;
+            fixture.now += Span::from_secs(60);
         }
         assert_eq!(fixture.drain(), expected, "{pool}");
     }
@@ -150,7 +150,9 @@ fn policy_change_reorders_the_queue() {
     }
     let own = json!({ "pool": "p", "policy": "Priority" });
     fixture.put("frameworks", "Framework", "f", &own);
-    fixture.queue.reorder(&fixture.cache, &framework(), 0);
+    fixture
+        .queue
+        .reorder(&fixture.cache, &framework(), UnixMillis::EPOCH);
     assert_eq!(fixture.drain(), "b c a");
 }
 
@@ -214,10 +216,15 @@ fn queries_report_blocked_classes_and_task_positions() {
     let a = fixture.cache.tasks.get(&task).unwrap();
     fixture.queue.claim(a);
     assert_eq!(fixture.queue.position(&task), None);
-    fixture.queue.requeue(&fixture.cache, &task, 0, 9);
+    fixture.queue.requeue(
+        &fixture.cache,
+        &task,
+        UnixMillis::EPOCH,
+        UnixMillis::from_ms(9),
+    );
     assert_eq!(
         fixture.queue.position(&task),
-        Some(QueuePosition::Parked(9))
+        Some(QueuePosition::Parked(UnixMillis::from_ms(9)))
     );
 }
 
@@ -283,21 +290,41 @@ fn task_is_in_one_queue_state_at_a_time() {
         fixture.next_unit().is_none(),
         "it is on its way, whatever changes"
     );
-    fixture.queue.requeue(&fixture.cache, &task.key, 0, 50);
+    fixture.queue.requeue(
+        &fixture.cache,
+        &task.key,
+        UnixMillis::EPOCH,
+        UnixMillis::from_ms(50),
+    );
     assert_eq!(fixture.queue.claimed(), 0);
-    assert_eq!(fixture.queue.next_ms(), Some(50));
+    assert_eq!(fixture.queue.next_wake(), Some(UnixMillis::from_ms(50)));
     assert!(fixture.next_unit().is_none());
-    fixture.queue.unpark_due(&fixture.cache, 50);
+    fixture
+        .queue
+        .unpark_due(&fixture.cache, UnixMillis::from_ms(50));
     assert_eq!(fixture.drain(), "a");
-    fixture.queue.requeue(&fixture.cache, &task.key, 50, 100);
-    assert_eq!(fixture.queue.next_ms(), Some(150), "twice as long");
-    fixture.queue.unpark_due(&fixture.cache, 150);
+    fixture.queue.requeue(
+        &fixture.cache,
+        &task.key,
+        UnixMillis::from_ms(50),
+        UnixMillis::from_ms(100),
+    );
+    assert_eq!(
+        fixture.queue.next_wake(),
+        Some(UnixMillis::from_ms(150)),
+        "twice as long"
+    );
+    fixture
+        .queue
+        .unpark_due(&fixture.cache, UnixMillis::from_ms(150));
     assert_eq!(fixture.drain(), "a");
     let gone = ObjectDelta {
         old: fixture.cache.tasks.get(&task.key).cloned(),
         new: None,
     };
-    fixture.queue.observe(&fixture.cache, &gone, 50);
+    fixture
+        .queue
+        .observe(&fixture.cache, &gone, UnixMillis::from_ms(50));
     assert_eq!(
         (fixture.queue.claimed(), fixture.queue.entries.len()),
         (0, 0)

@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::RunTime;
 use manifests::resources::{CPUS, Milli, Resources};
 
 use super::TaskClass;
 use crate::model::{CachedTask, ObjectName, sum_scalars, with_cpus};
 use crate::placement::ColocatedRequest;
+use crate::time::UnixMillis;
 
 /// The unit of scheduling: one task, or all tasks of a gang.
 #[derive(Clone, Debug)]
@@ -92,40 +94,49 @@ impl SchedulingUnit {
 
     /// Returns how long its longest task would run in a pool with these limits, if that is known.
     #[must_use]
-    pub(crate) fn run_ms(&self, pool: RunTime) -> Option<u64> {
-        self.ends_ms(pool, 0)
+    pub(crate) fn run_duration(&self, pool: RunTime) -> Option<Span> {
+        Some(self.ends_at(pool, UnixMillis::EPOCH)? - UnixMillis::EPOCH)
     }
 
     /// Returns when it began to wait.
     #[must_use]
-    pub(crate) fn wait_start_ms(&self) -> u64 {
-        let starts = self.tasks.iter().map(|task| task.wait_start_ms());
-        starts.min().unwrap_or(0)
+    pub(crate) fn wait_start(&self) -> UnixMillis {
+        let starts = self.tasks.iter().map(|task| task.wait_start());
+        starts.min().unwrap_or(UnixMillis::EPOCH)
     }
 
     /// Returns when all tasks would have ended if they started now in a pool with these limits, if that
     /// is known.
     #[must_use]
-    pub(crate) fn ends_ms(&self, pool: RunTime, now_ms: u64) -> Option<u64> {
-        self.latest_ms(now_ms, |task| task.run_ms_in(pool))
+    pub(crate) fn ends_at(&self, pool: RunTime, now: UnixMillis) -> Option<UnixMillis> {
+        self.latest(now, |task| task.run_duration_in(pool))
     }
 
-    /// Likewise, returns when all would be gone for a reservation. See [`CachedTask::stay_ms`].
+    /// Likewise, returns when all would be gone for a reservation. See [`CachedTask::stay`].
     #[must_use]
-    pub(crate) fn leaves_ms(&self, pool: RunTime, by_eviction: bool, now_ms: u64) -> Option<u64> {
-        self.latest_ms(now_ms, |task| task.stay_ms(pool, by_eviction))
+    pub(crate) fn leaves_at(
+        &self,
+        pool: RunTime,
+        by_eviction: bool,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
+        self.latest(now, |task| task.stay(pool, by_eviction))
     }
 
     /// Likewise, returns when all would be gone if they were evicted at once.
     #[must_use]
-    pub(crate) fn stops_ms(&self, pool: RunTime, now_ms: u64) -> Option<u64> {
-        self.latest_ms(now_ms, |task| Some(task.stop_ms_in(pool)))
+    pub(crate) fn stops_at(&self, pool: RunTime, now: UnixMillis) -> Option<UnixMillis> {
+        self.latest(now, |task| Some(task.stop_duration_in(pool)))
     }
 
-    fn latest_ms(&self, now_ms: u64, length: impl Fn(&CachedTask) -> Option<u64>) -> Option<u64> {
+    fn latest(
+        &self,
+        now: UnixMillis,
+        length: impl Fn(&CachedTask) -> Option<Span>,
+    ) -> Option<UnixMillis> {
         let mut tasks = self.tasks.iter();
-        tasks.try_fold(now_ms, |latest, task| {
-            Some(latest.max(now_ms.saturating_add(length(task)?)))
+        tasks.try_fold(now, |latest, task| {
+            Some(latest.max(now.saturating_add(length(task)?)))
         })
     }
 

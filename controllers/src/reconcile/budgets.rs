@@ -3,6 +3,7 @@
 
 use client::index::SelectorIndex;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use manifests::duration::Span;
 use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
@@ -10,11 +11,12 @@ use crate::budgets::{DisruptionBudget, budget_selector};
 use crate::effect::WriteOutcome;
 use crate::model::{ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Minimum interval between recounts of the budgets. A delay is safe because the status is
 /// informational: the eviction code computes the budgets itself.
-const RECOUNT_INTERVAL_MS: u64 = 500;
+const RECOUNT_INTERVAL: Span = Span::from_ms(500);
 
 /// Reconciles the status of disruption budgets.
 #[derive(Debug, Default)]
@@ -23,7 +25,7 @@ pub(super) struct BudgetReconciler {
     selectors: SelectorIndex<ObjectKey>,
     /// Whether any budget is marked for a recount.
     dirty: bool,
-    next_ms: u64,
+    next_at: UnixMillis,
 }
 
 impl BudgetReconciler {
@@ -34,7 +36,7 @@ impl BudgetReconciler {
 }
 
 impl Reconciler for BudgetReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Budget(delta) = change {
             let key = &delta.latest().key;
             let selector = delta.new.as_deref().and_then(budget_selector);
@@ -49,34 +51,34 @@ impl Reconciler for BudgetReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        if self.dirty && now_ms < self.next_ms {
-            result.wake_ms = Some(self.next_ms);
+        if self.dirty && now < self.next_at {
+            result.wake_at = Some(self.next_at);
             return result;
         }
-        let marked = self.work_queue.take_due(now_ms);
+        let marked = self.work_queue.take_due(now);
         self.dirty = false;
         if !marked.is_empty() {
-            self.next_ms = now_ms + RECOUNT_INTERVAL_MS;
+            self.next_at = now + RECOUNT_INTERVAL;
             for key in marked {
                 let Some(of) = cluster.cache.budgets.get(&key) else {
                     continue;
                 };
                 let counted = DisruptionBudget::count(of, cluster.cache);
-                if let Some(status) = changed_status(of, &counted, now_ms) {
+                if let Some(status) = changed_status(of, &counted, now) {
                     result.writes.push(ReconcileWrite::status(&**of, &status));
                     self.work_queue.write_started(key);
                 }
             }
         }
-        result.wake_ms = self.work_queue.next_ms();
+        result.wake_at = self.work_queue.next_wake();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         self.work_queue
-            .write_completed(&about.key, outcome.is_ok(), now_ms);
+            .write_completed(&about.key, outcome.is_ok(), now);
         self.dirty = true;
     }
 }
@@ -85,7 +87,7 @@ impl Reconciler for BudgetReconciler {
 fn changed_status(
     budget: &RawObject<PodDisruptionBudget>,
     counted: &DisruptionBudget,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<Value> {
     let generation = budget.object.metadata.generation;
     // As in Kubernetes, a budget that selects no tasks allows no disruptions.
@@ -125,7 +127,7 @@ fn changed_status(
             "status": holds,
             "reason": reason,
             "message": "",
-            "lastTransitionTime": txn::format_time(now_ms),
+            "lastTransitionTime": txn::format_time(now),
             "observedGeneration": generation,
         }],
     }))

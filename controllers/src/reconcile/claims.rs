@@ -17,6 +17,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 type CachedClaim = RawObject<PersistentVolumeClaim>;
@@ -32,7 +33,7 @@ pub(super) struct ClaimReconciler {
 }
 
 impl Reconciler for ClaimReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now: UnixMillis) {
         let mut claims = cache.affected_claims(change);
         if change.concerns_unbound_claims() {
             claims.extend(self.unbound.keys().cloned());
@@ -50,23 +51,23 @@ impl Reconciler for ClaimReconciler {
         claims.into_iter().for_each(|key| self.queue.mark(key));
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let cache = cluster.cache;
         let mut result = ReconcileResult::default();
-        for key in self.queue.take_due(now_ms) {
+        for key in self.queue.take_due(now) {
             let last_message = self.unbound.remove(&key);
             let Some(claim) = cache.claims.get(&key) else {
                 continue;
             };
             let operations = if claim.meta.deleting {
-                self.release(&cluster, claim, now_ms)
+                self.release(&cluster, claim, now)
             } else if storage::is_bound(&claim.object) {
                 let name = storage::volume_name(&claim.object).unwrap_or_default();
                 let text = format!("the claim is bound to the PersistentVolume {name}");
                 let bound = last_message.map(|_| event(claim, "Bound", text));
                 result.records.extend(bound);
                 restored::record_claim(cache, name)
-                    .unwrap_or_else(|| expansion::operations(cache, claim, now_ms))
+                    .unwrap_or_else(|| expansion::operations(cache, claim, now))
             } else if let Some(operations) = self.bind(cache, claim) {
                 operations
             } else {
@@ -87,13 +88,13 @@ impl Reconciler for ClaimReconciler {
                 self.queue.write_started(key);
             }
         }
-        result.wake_ms = self.queue.next_ms();
+        result.wake_at = self.queue.next_wake();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         let is_ok = outcome.is_ok();
-        self.queue.write_completed(&about.key, is_ok, now_ms);
+        self.queue.write_completed(&about.key, is_ok, now);
         if !is_ok && self.assumed.values().any(|claim| *claim == about.key) {
             self.assumed.retain(|_, claim| *claim != about.key);
             let waiting = self.unbound.keys().cloned();
@@ -108,11 +109,11 @@ impl ClaimReconciler {
         &mut self,
         cluster: &ReconcileContext<'_>,
         claim: &CachedClaim,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<TransactionOperation> {
         let users = || cluster.cache.users_of(&claim.key);
         if users().any(|task| cluster.pending_bindings.get(&task.key).is_some()) {
-            self.queue.postpone(claim.key.clone(), now_ms);
+            self.queue.postpone(claim.key.clone(), now);
             return Vec::new();
         }
         let finalizers = claim.meta.finalizers.iter();

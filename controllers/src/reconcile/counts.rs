@@ -10,6 +10,7 @@ mod task_counts;
 
 use manifests::codec;
 use manifests::condition::{self, Condition};
+use manifests::duration::Span;
 use manifests::kinds::DemandStatus;
 use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 use serde_json::{Value, json};
@@ -24,17 +25,18 @@ use crate::explain::offered_condition;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
+use crate::time::UnixMillis;
 use crate::txn::{self, merge_patch};
 
 /// Minimum interval between status writes. The counts are informational.
-const WRITE_INTERVAL_MS: u64 = 1_000;
+const WRITE_INTERVAL: Span = Span::from_secs(1);
 
 /// Maximum number of statuses updated per pass. The limit is needed because one new agent changes
 /// the share of every pool.
 const OBJECTS_MAX: usize = 1_000;
 
 /// Minimum interval between writes that only update the last offers of a framework.
-const LAST_OFFERS_INTERVAL_MS: u64 = 10_000;
+const LAST_OFFERS_INTERVAL: Span = Span::from_secs(10);
 
 /// Maximum number of such writes per pass.
 const LAST_OFFERS_WRITES_MAX: usize = 10;
@@ -58,9 +60,9 @@ pub(super) struct CountsReconciler {
     access_changed: bool,
     /// Whether any pool or framework is marked for a status update.
     dirty: bool,
-    next_ms: u64,
+    next_at: UnixMillis,
     /// When the pools are marked whose spending or weight changes with time.
-    accrual_ms: Option<u64>,
+    accrual_at: Option<UnixMillis>,
 }
 
 impl Reconciler for CountsReconciler {
@@ -68,7 +70,7 @@ impl Reconciler for CountsReconciler {
         clippy::wildcard_enum_match_arm,
         reason = "no count depends on the other kinds"
     )]
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if change.alters_pool_access() {
             (self.access_changed, self.dirty) = (true, true);
         }
@@ -116,20 +118,20 @@ impl Reconciler for CountsReconciler {
     }
 
     /// Writes the statuses that are outdated.
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        self.mark_accruing_pools(cluster.cache, now_ms);
-        let again = self.work_queue.next_ms();
-        self.dirty |= again.is_some_and(|at| at <= now_ms);
+        self.mark_accruing_pools(cluster.cache, now);
+        let again = self.work_queue.next_wake();
+        self.dirty |= again.is_some_and(|at| at <= now);
         if !self.dirty {
-            result.wake_ms = again.into_iter().chain(self.accrual_ms).min();
+            result.wake_at = again.into_iter().chain(self.accrual_at).min();
             return result;
         }
-        if now_ms < self.next_ms {
-            result.wake_ms = Some(self.next_ms);
+        if now < self.next_at {
+            result.wake_at = Some(self.next_at);
             return result;
         }
-        (self.next_ms, self.dirty) = (now_ms + WRITE_INTERVAL_MS, false);
+        (self.next_at, self.dirty) = (now + WRITE_INTERVAL, false);
         let cache = cluster.cache;
         self.mark_after_cluster_changes(cache);
         let mut to_check = self.offers.take(cache.agents.len());
@@ -139,7 +141,7 @@ impl Reconciler for CountsReconciler {
         }
         let unmet = UnmetGuarantees::default();
         let mut offer_writes = LAST_OFFERS_WRITES_MAX;
-        for (visited, mark) in self.work_queue.take_due(now_ms).into_iter().enumerate() {
+        for (visited, mark) in self.work_queue.take_due(now).into_iter().enumerate() {
             if visited >= OBJECTS_MAX {
                 self.mark(mark);
                 continue;
@@ -147,7 +149,7 @@ impl Reconciler for CountsReconciler {
             let write = match &mark {
                 StatusTarget::Framework(key) => cache.frameworks.get(key).and_then(|of| {
                     let offered = to_check.remove(key);
-                    let demand = demand_status(&cluster, of, &mut offer_writes, now_ms);
+                    let demand = demand_status(&cluster, of, &mut offer_writes, now);
                     // Nothing else may change before the deferred offers are due.
                     if demand
                         .iter()
@@ -155,11 +157,11 @@ impl Reconciler for CountsReconciler {
                     {
                         self.mark(mark.clone());
                     }
-                    self.framework_status_write(&cluster, of, offered, demand.as_ref(), now_ms)
+                    self.framework_status_write(&cluster, of, offered, demand.as_ref(), now)
                 }),
                 StatusTarget::Pool(name) => {
                     let pool = cache.pools.get(name);
-                    pool.and_then(|pool| self.pool_status_write(&cluster, &unmet, pool, now_ms))
+                    pool.and_then(|pool| self.pool_status_write(&cluster, &unmet, pool, now))
                 }
             };
             if let Some(write) = write {
@@ -173,20 +175,19 @@ impl Reconciler for CountsReconciler {
             self.offers.mark(framework);
         }
         self.dirty |= self.offers.has_work();
-        let next = self.dirty.then_some(self.next_ms);
-        let next = next.or(self.work_queue.next_ms());
-        result.wake_ms = next.into_iter().chain(self.accrual_ms).min();
+        let next = self.dirty.then_some(self.next_at);
+        let next = next.or(self.work_queue.next_wake());
+        result.wake_at = next.into_iter().chain(self.accrual_at).min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         let mark = if about.resource_type.namespaced {
             StatusTarget::Framework(about.key.clone())
         } else {
             StatusTarget::Pool(about.key.name.clone())
         };
-        self.work_queue
-            .write_completed(&mark, outcome.is_ok(), now_ms);
+        self.work_queue.write_completed(&mark, outcome.is_ok(), now);
         // Objects that were marked during the write can now be processed.
         self.dirty = true;
     }
@@ -251,13 +252,12 @@ impl CountsReconciler {
         framework: &CachedFramework,
         check_offered: bool,
         demand: Option<&DemandStatus>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ReconcileWrite> {
         let counts = self.task_counts.framework(&framework.key);
         let cache = cluster.cache;
         let mut conditions = framework.status.conditions.clone();
-        let mut changed =
-            condition::set(&mut conditions, ready_condition(cache, framework, now_ms));
+        let mut changed = condition::set(&mut conditions, ready_condition(cache, framework, now));
         let offered = check_offered.then(|| {
             offered_condition(
                 cache,
@@ -265,7 +265,7 @@ impl CountsReconciler {
                 cluster.filters,
                 cluster.demands,
                 framework,
-                now_ms,
+                now,
             )
         });
         if let Some(offered) = offered.flatten() {
@@ -273,7 +273,7 @@ impl CountsReconciler {
         }
         let since = self
             .task_counts
-            .pending_since_ms(&framework.key)
+            .pending_since(&framework.key)
             .map(txn::condition_time);
         let used = self.task_counts.used(&framework.key).to_list();
         let mut status = json!({
@@ -309,11 +309,11 @@ fn demand_status(
     cluster: &ReconcileContext<'_>,
     framework: &CachedFramework,
     offer_writes: &mut usize,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<DemandStatus> {
-    let mut demand = cluster.demands.status(&framework.key, now_ms)?;
+    let mut demand = cluster.demands.status(&framework.key, now)?;
     let stored = framework.status.demand.clone().unwrap_or_default();
-    let recent = txn::timestamp(now_ms.saturating_sub(LAST_OFFERS_INTERVAL_MS));
+    let recent = txn::timestamp(now.saturating_sub(LAST_OFFERS_INTERVAL));
     let is_recent = stored
         .last_offers
         .last()
@@ -333,7 +333,7 @@ fn is_resized(delta: &ObjectDelta<CachedAgent>) -> bool {
     size(delta.old.as_deref()) != size(delta.new.as_deref())
 }
 
-fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64) -> Condition {
+fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now: UnixMillis) -> Condition {
     let missing = framework
         .all_pools()
         .find(|pool| cache.pools.get(*pool).is_none());
@@ -365,6 +365,6 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now))).ok(),
     }
 }

@@ -15,6 +15,7 @@ use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, CachedVolume, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::select::matches_agent;
+use crate::time::UnixMillis;
 
 /// Reconciles the claims, Volumes and VolumeAttachments of CSI drivers.
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ impl Reconciler for CsiReconciler {
         clippy::wildcard_enum_match_arm,
         reason = "no other kind concerns CSI volumes"
     )]
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::PersistentVolume(delta) = change {
             self.mark_expansion(cache, delta.latest().object.metadata.name.as_deref());
         }
@@ -68,10 +69,10 @@ impl Reconciler for CsiReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let cache = cluster.cache;
         let mut result = ReconcileResult::default();
-        for object in self.queue.take_due(now_ms) {
+        for object in self.queue.take_due(now) {
             let operations = match object.resource_type.kind.as_str() {
                 "Volume" => provision::for_volume(cache, &object.key),
                 "VolumeAttachment" => attachment::operations(cache, &object.key),
@@ -82,12 +83,12 @@ impl Reconciler for CsiReconciler {
                 result.writes.push(ReconcileWrite { object, operations });
             }
         }
-        result.wake_ms = self.queue.next_ms();
+        result.wake_at = self.queue.next_wake();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        self.queue.write_completed(about, outcome.is_ok(), now_ms);
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
+        self.queue.write_completed(about, outcome.is_ok(), now);
     }
 }
 

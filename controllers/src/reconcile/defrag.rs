@@ -8,10 +8,11 @@ mod replacement;
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 use manifests::resources::Resources;
 
-use self::replacement::{AVAILABILITY_TIMEOUT_MS, PLACEMENT_TIMEOUT_MS};
+use self::replacement::{AVAILABILITY_TIMEOUT, PLACEMENT_TIMEOUT};
 use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::defrag::{DefragMove, DefragSearch};
@@ -20,19 +21,20 @@ use crate::evict::EvictionCause;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef, ReservationHold};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 
 /// Interval between searches, long enough for a new task to be placed if it fits anywhere.
-const SEARCH_INTERVAL_MS: u64 = 10_000;
+const SEARCH_INTERVAL: Span = Span::from_secs(10);
 
 /// Timeout of a defragmentation plan. After it, the capacity held on the agent is released, even if
 /// the tasks to be moved are still running on that agent.
-const PLAN_TIMEOUT_MS: u64 = 120_000;
+const PLAN_TIMEOUT: Span = Span::from_mins(2);
 
 /// Minimum time between two defragmentation plans for the same pending task or host.
-const COOLDOWN_MS: u64 = 600_000;
+const COOLDOWN: Span = Span::from_mins(10);
 
 /// The same for a host whose replicas were not replaced. The cause usually lasts.
-const FAILURE_COOLDOWN_MS: u64 = 3_600_000;
+const FAILURE_COOLDOWN: Span = Span::from_hours(1);
 
 /// Executes defragmentation plans.
 #[derive(Debug, Default)]
@@ -43,10 +45,10 @@ pub(super) struct DefragReconciler {
     /// Whether any task, agent, pool or budget changed since the last search for a plan.
     dirty: bool,
     /// Earliest time of the next search for a plan. `None` until the first search is scheduled.
-    next_ms: Option<u64>,
+    next_at: Option<UnixMillis>,
     active_plan: Option<ActiveDefragPlan>,
     /// For each task or agent that had a plan, the time until which it gets no new plan.
-    cooldowns: BTreeMap<ObjectKey, u64>,
+    cooldowns: BTreeMap<ObjectKey, UnixMillis>,
     sequence: u64,
 }
 
@@ -59,7 +61,7 @@ struct ActiveDefragPlan {
     moved: Vec<(ObjectKey, u32)>,
     stage: DefragStage,
     /// When the stage times out.
-    until_ms: u64,
+    until: UnixMillis,
 }
 
 /// What a plan waits for.
@@ -68,7 +70,7 @@ enum DefragStage {
     /// Evicted tasks stop, and are placed again.
     Evicting,
     /// The successors of replicas are created and placed.
-    Placing { since_ms: u64 },
+    Placing { since: UnixMillis },
     /// They become available, and the replicas stop.
     Starting,
 }
@@ -80,7 +82,7 @@ impl ActiveDefragPlan {
             let task = cache.tasks.get(key);
             task.is_some_and(|task| {
                 let blockers = task.is_active() && task.attempt == *attempt;
-                blockers || task.is_pending() || task.retry_at_ms.is_some()
+                blockers || task.is_pending() || task.retry_at.is_some()
             })
         };
         !self.moved.iter().any(moves)
@@ -88,7 +90,7 @@ impl ActiveDefragPlan {
 }
 
 impl Reconciler for DefragReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Task(delta) = change {
             self.evictions.observe(delta);
         }
@@ -106,32 +108,32 @@ impl Reconciler for DefragReconciler {
         );
     }
 
-    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = match self.active_plan.take() {
             Some(plan) => ReconcileResult {
-                wake_ms: Some(self.follow_plan(plan, &mut cluster, now_ms)),
+                wake_at: Some(self.follow_plan(plan, &mut cluster, now)),
                 ..ReconcileResult::default()
             },
-            None => self.search(&mut cluster, now_ms),
+            None => self.search(&mut cluster, now),
         };
         let replacing = self
             .active_plan
             .as_ref()
             .filter(|plan| plan.stage != DefragStage::Evicting);
         let wanted = replacing.map(|plan| &plan.agent);
-        replacement::write_marks(&mut self.marks, wanted, cluster.cache, &mut result, now_ms);
+        replacement::write_marks(&mut self.marks, wanted, cluster.cache, &mut result, now);
         result
     }
 
     /// Aborts the active plan if an eviction was rejected.
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         if about.resource_type.plural == "agents" {
             self.marks
-                .write_completed(&about.key.name, outcome.is_ok(), now_ms);
+                .write_completed(&about.key.name, outcome.is_ok(), now);
         } else if outcome.is_err() {
             self.evictions.forget(&about.key);
             if let Some(plan) = &mut self.active_plan {
-                plan.until_ms = 0;
+                plan.until = UnixMillis::EPOCH;
             }
         }
     }
@@ -139,7 +141,7 @@ impl Reconciler for DefragReconciler {
 
 impl DefragReconciler {
     /// Starts a plan, if a search is due and finds one.
-    fn search(&mut self, cluster: &mut ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn search(&mut self, cluster: &mut ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         let cache = cluster.cache;
         let is_held = cache.recovery.held_by(HoldScope::Cluster).is_some();
@@ -147,16 +149,16 @@ impl DefragReconciler {
         if is_held || !defragments && !may_consolidate(cache, cluster.ledger) {
             return result;
         }
-        let next_ms = *self.next_ms.get_or_insert(now_ms + SEARCH_INTERVAL_MS);
-        if now_ms < next_ms {
-            result.wake_ms = Some(next_ms);
+        let next_at = *self.next_at.get_or_insert(now + SEARCH_INTERVAL);
+        if now < next_at {
+            result.wake_at = Some(next_at);
             return result;
         }
-        self.next_ms = Some(now_ms + SEARCH_INTERVAL_MS);
-        result.wake_ms = self.next_ms;
+        self.next_at = Some(now + SEARCH_INTERVAL);
+        result.wake_at = self.next_at;
         self.dirty = false;
-        self.cooldowns.retain(|_, until_ms| *until_ms > now_ms);
-        let search = DefragSearch::new(cache, cluster.ledger, cluster.shares, false, now_ms);
+        self.cooldowns.retain(|_, until| *until > now);
+        let search = DefragSearch::new(cache, cluster.ledger, cluster.shares, false, now);
         let mut plans = defragments.then(|| search.plans()).into_iter().flatten();
         let plan = plans.find(|plan| !self.cooldowns.contains_key(&plan.pending.key));
         drop(plans);
@@ -176,7 +178,7 @@ impl DefragReconciler {
                 waiting.as_deref(),
                 cluster.ledger,
                 &mut result,
-                now_ms,
+                now,
             );
         }
         result
@@ -187,29 +189,33 @@ impl DefragReconciler {
         &mut self,
         mut plan: ActiveDefragPlan,
         cluster: &mut ReconcileContext<'_>,
-        now_ms: u64,
-    ) -> u64 {
-        if let DefragStage::Placing { since_ms } = plan.stage
-            && now_ms >= plan.until_ms
-            && replacement::has_successors(cluster.cache, &plan.agent, since_ms)
+        now: UnixMillis,
+    ) -> UnixMillis {
+        if let DefragStage::Placing { since } = plan.stage
+            && now >= plan.until
+            && replacement::has_successors(cluster.cache, &plan.agent, since)
         {
             plan.stage = DefragStage::Starting;
-            plan.until_ms = now_ms + AVAILABILITY_TIMEOUT_MS;
+            plan.until = now + AVAILABILITY_TIMEOUT;
         }
         let is_finished = plan.is_finished(cluster.cache);
-        if !is_finished && now_ms < plan.until_ms {
-            return self.active_plan.insert(plan).until_ms;
+        if !is_finished && now < plan.until {
+            return self.active_plan.insert(plan).until;
         }
         cluster.ledger.set_hold(&plan.agent, &plan.hold, None);
         if plan.stage != DefragStage::Evicting {
             // After a success, the next search may move the rest of the host's work.
-            let pause_ms = if is_finished { 0 } else { FAILURE_COOLDOWN_MS };
+            let pause = if is_finished {
+                Span::ZERO
+            } else {
+                FAILURE_COOLDOWN
+            };
             self.cooldowns
-                .insert(ObjectKey::new("", &plan.agent), now_ms + pause_ms);
+                .insert(ObjectKey::new("", &plan.agent), now + pause);
             self.marks.mark(plan.agent);
         }
         // Wake immediately, so that the scheduler sees the released capacity.
-        now_ms
+        now
     }
 
     /// Moves tasks off the agent: for the `waiting` task, or else to empty it.
@@ -219,7 +225,7 @@ impl DefragReconciler {
         waiting: Option<&CachedTask>,
         ledger: &mut Ledger,
         result: &mut ReconcileResult,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.sequence += 1;
 
@@ -231,7 +237,7 @@ impl DefragReconciler {
             pool: "".into(),
             resources: waiting.map(resources_to_hold).unwrap_or_default(),
             exclusive: waiting.is_none(),
-            nominee_leaves_ms: 0,
+            nominee_leaves_at: UnixMillis::EPOCH,
         };
         ledger.set_hold(agent, &hold, Some(held));
         // Replicas go first. If they cannot be replaced, nothing else has been restarted in vain.
@@ -255,22 +261,14 @@ impl DefragReconciler {
                     message,
                 ));
             } else {
-                self.evictions.request_eviction(
-                    &[&task_move.task],
-                    cause,
-                    &message,
-                    now_ms,
-                    result,
-                );
+                self.evictions
+                    .request_eviction(&[&task_move.task], cause, &message, now, result);
             }
         }
-        let (stage, timeout_ms) = if replaces {
-            (
-                DefragStage::Placing { since_ms: now_ms },
-                PLACEMENT_TIMEOUT_MS,
-            )
+        let (stage, timeout) = if replaces {
+            (DefragStage::Placing { since: now }, PLACEMENT_TIMEOUT)
         } else {
-            (DefragStage::Evicting, PLAN_TIMEOUT_MS)
+            (DefragStage::Evicting, PLAN_TIMEOUT)
         };
         self.marks.mark(agent.clone());
         let active = ActiveDefragPlan {
@@ -280,12 +278,12 @@ impl DefragReconciler {
                 .map(|task_move| (task_move.task.key.clone(), task_move.task.attempt))
                 .collect(),
             stage,
-            until_ms: now_ms + timeout_ms,
+            until: now + timeout,
         };
-        result.wake_ms = Some(active.until_ms);
+        result.wake_at = Some(active.until);
         self.active_plan = Some(active);
         let key = waiting.map_or_else(|| ObjectKey::new("", agent), |task| task.key.clone());
-        self.cooldowns.insert(key, now_ms + COOLDOWN_MS);
+        self.cooldowns.insert(key, now + COOLDOWN);
     }
 }
 

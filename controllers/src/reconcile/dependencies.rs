@@ -21,6 +21,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::WriteOutcome;
 use crate::model::ObjectRef;
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Reconciles dependants and their parents.
@@ -42,7 +43,7 @@ struct ParentEdges {
 }
 
 impl Reconciler for DependencyReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         let Some([old, new]) = Work::versions(change) else {
             return;
         };
@@ -69,17 +70,17 @@ impl Reconciler for DependencyReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         for parent in self.ancestors.update(cluster.cache) {
             self.mark_dependants(&parent);
         }
-        for key in self.debounce.take_due(now_ms) {
+        for key in self.debounce.take_due(now) {
             self.work_queue.mark(key);
         }
-        for key in self.work_queue.take_due(now_ms) {
+        for key in self.work_queue.take_due(now) {
             let write = Work::find(cluster.cache, &key).and_then(|work| {
-                let status = self.status_write(cluster.cache, work, now_ms);
+                let status = self.status_write(cluster.cache, work, now);
                 status.or_else(|| self.finalizer_write(work))
             });
             if let Some(write) = write {
@@ -87,18 +88,17 @@ impl Reconciler for DependencyReconciler {
                 self.work_queue.write_started(key);
             }
         }
-        let times = [self.work_queue.next_ms(), self.debounce.next_ms()];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.work_queue.next_wake(), self.debounce.next_wake()];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         let kinds = [WorkKind::Task, WorkKind::TaskGroup, WorkKind::Job];
         let is_it = |kind: &WorkKind| kind.resource().1 == about.resource_type.plural;
         if let Some(kind) = kinds.into_iter().find(is_it) {
             let key = (kind, about.key.clone());
-            self.work_queue
-                .write_completed(&key, outcome.is_ok(), now_ms);
+            self.work_queue.write_completed(&key, outcome.is_ok(), now);
         }
     }
 }
@@ -116,7 +116,7 @@ impl DependencyReconciler {
         &mut self,
         cache: &ObjectCache,
         work: Work<'_>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ReconcileWrite> {
         let dependant = work.dependant()?;
         if let Work::Task(task) = work
@@ -130,10 +130,10 @@ impl DependencyReconciler {
             .map(|dependency| self.ancestors.progress(cache, &work.parent_key(dependency)))
             .collect();
         if conditions::needs_debounce(dependant, &parents) {
-            self.debounce.ensure_started(&key, now_ms);
+            self.debounce.ensure_started(&key, now);
         }
         let is_delayed = self.debounce.is_delayed(&key);
-        let wanted = conditions::compute(dependant, &parents, is_delayed, now_ms);
+        let wanted = conditions::compute(dependant, &parents, is_delayed, now);
         conditions::status_write(work, &wanted)
     }
 

@@ -23,10 +23,11 @@ mod transitions;
 
 mod progress;
 
+use manifests::duration::Span;
 use manifests::kinds::agent::DRAINED;
 use serde_json::json;
 
-use self::decision::{DrainBlocker, DrainDecision, decide, notice_ms};
+use self::decision::{DrainBlocker, DrainDecision, decide, notice_at};
 use self::timers::DrainTimers;
 use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, taints};
@@ -35,9 +36,10 @@ use crate::effect::WriteOutcome;
 use crate::evict::{EvictionCause, evicted_together};
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 
 /// Retry interval for tasks that wait for a disruption budget or for other evictions.
-const RETRY_MS: u64 = 2_000;
+const RETRY_DELAY: Span = Span::from_secs(2);
 
 /// Drains agents.
 #[derive(Debug, Default)]
@@ -48,7 +50,7 @@ pub(super) struct DrainReconciler {
 }
 
 impl Reconciler for DrainReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Agent(delta) = change {
             if delta.versions().any(|agent| needs_reconcile(agent)) {
                 self.work_queue.mark(delta.latest().name.clone());
@@ -75,43 +77,37 @@ impl Reconciler for DrainReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for agent in self.timers.pop_expired(now_ms) {
+        for agent in self.timers.pop_expired(now) {
             self.work_queue.mark(agent);
         }
         let mut budgets = None;
-        for name in self.work_queue.take_due(now_ms) {
-            let next_ms = cluster.cache.agents.get(&name).and_then(|agent| {
-                let Some(transition) = transitions::next_transition(agent, now_ms) else {
-                    return self.evict_tasks(
-                        cluster.cache,
-                        agent,
-                        &mut budgets,
-                        &mut result,
-                        now_ms,
-                    );
+        for name in self.work_queue.take_due(now) {
+            let next_at = cluster.cache.agents.get(&name).and_then(|agent| {
+                let Some(transition) = transitions::next_transition(agent, now) else {
+                    return self.evict_tasks(cluster.cache, agent, &mut budgets, &mut result, now);
                 };
-                result.writes.push(transition.write(agent, now_ms));
+                result.writes.push(transition.write(agent, now));
                 result.records.extend(transition.event(agent));
                 self.work_queue.write_started(name.clone());
                 None
             });
-            self.timers.set(&name, next_ms);
+            self.timers.set(&name, next_at);
         }
-        let times = [self.work_queue.next_ms(), self.timers.next_ms()];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.work_queue.next_wake(), self.timers.next_wake()];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         if about.resource_type.plural == "agents" {
             self.work_queue
-                .write_completed(&about.key.name, outcome.is_ok(), now_ms);
+                .write_completed(&about.key.name, outcome.is_ok(), now);
         } else if outcome.is_err()
             && let Some(agent) = self.evictions.forget(&about.key)
         {
-            self.work_queue.postpone(agent, now_ms);
+            self.work_queue.postpone(agent, now);
         }
     }
 }
@@ -125,23 +121,23 @@ impl DrainReconciler {
         agent: &CachedAgent,
         budgets: &mut Option<DisruptionBudgets>,
         result: &mut ReconcileResult,
-        now_ms: u64,
-    ) -> Option<u64> {
-        let mut next_ms = vec![transitions::next_ms(cache, agent, now_ms)];
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
+        let mut next_at = vec![transitions::next_wake(cache, agent, now)];
         let mut left: Vec<(DrainBlocker, &ObjectKey)> = Vec::new();
         for task in cache.tasks_on(&agent.name) {
-            next_ms.push(notice_ms(task, agent).filter(|at_ms| now_ms < *at_ms));
+            next_at.push(notice_at(task, agent).filter(|at| now < *at));
             let together = evicted_together(cache, task);
             let group: Vec<&CachedTask> = together.iter().map(|task| &***task).collect();
             let may_stop = || ensure_budgets(budgets, cache).may_stop_all(&group);
             let decision = if self.evictions.contains(&task.key) {
                 DrainDecision::Blocked(DrainBlocker::Stopping(None))
             } else {
-                decide(cache, task, &group, agent, may_stop, now_ms)
+                decide(cache, task, &group, agent, may_stop, now)
             };
             let blocker = match decision {
-                DrainDecision::Keep(until_ms) => {
-                    next_ms.push(until_ms);
+                DrainDecision::Keep(until) => {
+                    next_at.push(until);
                     continue;
                 }
                 DrainDecision::Blocked(blocker) => blocker,
@@ -154,16 +150,16 @@ impl DrainReconciler {
                         &together,
                         EvictionCause::Drained,
                         &why,
-                        now_ms,
+                        now,
                         result,
                     );
                     DrainBlocker::Stopping(None)
                 }
             };
-            next_ms.push(blocker.next_ms(now_ms, RETRY_MS));
+            next_at.push(blocker.next_wake(now, RETRY_DELAY));
             left.push((blocker, &task.key));
         }
-        let changed = progress::updated_conditions(cache, agent, left, now_ms);
+        let changed = progress::updated_conditions(cache, agent, left, now);
         if let Some(conditions) = changed {
             let status = json!({ "conditions": conditions });
             result
@@ -174,7 +170,7 @@ impl DrainReconciler {
                 .extend(progress::drained_event(agent, &conditions));
             self.work_queue.write_started(agent.name.clone());
         }
-        next_ms.into_iter().flatten().min()
+        next_at.into_iter().flatten().min()
     }
 }
 
@@ -190,7 +186,7 @@ fn ensure_budgets<'a>(
 /// `Drained` condition.
 fn needs_reconcile(agent: &CachedAgent) -> bool {
     agent.drain.is_some()
-        || agent.ends_ms().is_some()
+        || agent.ends_at().is_some()
         || !agent.maintenance.is_empty()
         || agent.taints.iter().any(taints::evicts)
         || agent.conditions.iter().any(|known| known.kind == DRAINED)

@@ -4,6 +4,7 @@ use super::{ReconcileContext, ReconcileResult, Reconciler};
 use crate::effect::EventRecord;
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::task_events;
+use crate::time::UnixMillis;
 
 /// Records Events for task lifecycle transitions.
 #[derive(Debug, Default)]
@@ -12,7 +13,7 @@ pub(super) struct TaskEventReconciler {
 }
 
 impl Reconciler for TaskEventReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now: UnixMillis) {
         // Skip the initial list: a previous leader already recorded those Events.
         if let CacheChange::Task(delta) = change
             && cache.is_complete()
@@ -21,7 +22,7 @@ impl Reconciler for TaskEventReconciler {
         }
     }
 
-    fn reconcile(&mut self, _cluster: ReconcileContext<'_>, _now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, _cluster: ReconcileContext<'_>, _now: UnixMillis) -> ReconcileResult {
         ReconcileResult {
             records: std::mem::take(&mut self.records),
             ..ReconcileResult::default()

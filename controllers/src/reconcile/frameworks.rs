@@ -19,6 +19,7 @@ mod servers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::bundle::TransactionOperation;
+use manifests::duration::Span;
 use manifests::kinds::OfferPhase;
 use serde_json::json;
 
@@ -33,11 +34,12 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{CachedFramework, CachedOffer, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// If a timer fires more than this long after it was due, the leader's process or host is assumed
 /// to have been suspended.
-const SUSPEND_THRESHOLD_MS: u64 = 2_000;
+const SUSPEND_THRESHOLD: Span = Span::from_secs(2);
 
 /// Terminates frameworks and cleans up their tasks.
 #[derive(Debug, Default)]
@@ -63,17 +65,17 @@ impl Reconciler for FrameworkReconciler {
         clippy::wildcard_enum_match_arm,
         reason = "no other kind affects framework termination"
     )]
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         match change {
-            CacheChange::Framework(delta) => self.observe_framework(delta, cache, now_ms),
+            CacheChange::Framework(delta) => self.observe_framework(delta, cache, now),
             CacheChange::Task(delta) => self.observe_task(delta, cache),
             CacheChange::Lease(delta) => {
-                self.servers.observe(delta, now_ms);
-                if let Some(framework) = self.schedulers.observe(delta, now_ms) {
+                self.servers.observe(delta, now);
+                if let Some(framework) = self.schedulers.observe(delta, now) {
                     self.frameworks.mark(framework);
                 }
             }
-            CacheChange::Offer(delta) => self.observe_offer(delta, cache, now_ms),
+            CacheChange::Offer(delta) => self.observe_offer(delta, cache, now),
             _ => {}
         }
     }
@@ -87,31 +89,31 @@ impl Reconciler for FrameworkReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let cache = cluster.cache;
         self.sweep_terminated(cache);
-        let due_ms = self.timers.next_ms().unwrap_or(now_ms);
-        if now_ms.saturating_sub(due_ms) > SUSPEND_THRESHOLD_MS {
+        let due_at = self.timers.next_wake().unwrap_or(now);
+        if now.saturating_since(due_at) > SUSPEND_THRESHOLD {
             // The leader missed events while suspended, so restart the timeouts as a new leader
             // would.
             for seen in self.observations.values_mut() {
-                (seen.at_ms, seen.changed) = (now_ms, false);
+                (seen.at, seen.changed) = (now, false);
             }
         }
-        while let Some(key) = self.timers.pop_expired(now_ms) {
+        while let Some(key) = self.timers.pop_expired(now) {
             self.frameworks.mark(key);
         }
         let mut result = ReconcileResult {
             records: std::mem::take(&mut self.records),
             ..ReconcileResult::default()
         };
-        for key in self.frameworks.take_due(now_ms) {
-            if let Some(write) = self.reconcile_framework(cache, &key, now_ms) {
+        for key in self.frameworks.take_due(now) {
+            if let Some(write) = self.reconcile_framework(cache, &key, now) {
                 result.writes.push(write);
                 self.frameworks.write_started(key);
             }
         }
-        for key in self.tasks.take_due(now_ms) {
+        for key in self.tasks.take_due(now) {
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
@@ -122,15 +124,15 @@ impl Reconciler for FrameworkReconciler {
             }
         }
         let times = [
-            self.timers.next_ms(),
-            self.frameworks.next_ms(),
-            self.tasks.next_ms(),
+            self.timers.next_wake(),
+            self.frameworks.next_wake(),
+            self.tasks.next_wake(),
         ];
-        result.wake_ms = times.into_iter().flatten().min();
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         // An object that is already deleted needs no retry.
         let succeeded = outcome
             .as_ref()
@@ -140,7 +142,7 @@ impl Reconciler for FrameworkReconciler {
             "Task" => &mut self.tasks,
             _framework => &mut self.frameworks,
         };
-        work_queue.write_completed(&about.key, succeeded, now_ms);
+        work_queue.write_completed(&about.key, succeeded, now);
     }
 }
 
@@ -149,7 +151,7 @@ impl FrameworkReconciler {
         &mut self,
         delta: &ObjectDelta<CachedFramework>,
         cache: &ObjectCache,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let key = &delta.latest().key;
         let Some(new) = &delta.new else {
@@ -168,14 +170,14 @@ impl FrameworkReconciler {
                 || old.status.scheduler_lost_at != new.status.scheduler_lost_at
         }) {
             let changed = old.is_some();
-            let at_ms = now_ms;
+            let at = now;
             self.observations
-                .insert(key.clone(), ConnectionObservation { at_ms, changed });
+                .insert(key.clone(), ConnectionObservation { at, changed });
         }
         let switches =
             |framework: &CachedFramework| (framework.demand.suppressed, framework.demand.revived);
         if old.is_some_and(|old| old.has_dead_scheduler() && switches(old) != switches(new)) {
-            self.schedulers.observe_activity(new, now_ms);
+            self.schedulers.observe_activity(new, now);
         }
         let has_lease = new.has_dead_scheduler() || self.schedulers.of(new).is_some();
         if new.is_mesos || new.has_ended() || has_lease {
@@ -200,14 +202,14 @@ impl FrameworkReconciler {
         &mut self,
         delta: &ObjectDelta<CachedOffer>,
         cache: &ObjectCache,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let offer = delta.latest();
         let key = offer.accepted_by.as_ref().unwrap_or(&offer.framework);
         if offer.phase != OfferPhase::Open
             && delta.new.is_some()
             && let Some(framework) = cache.frameworks.get(key)
-            && self.schedulers.observe_activity(framework, now_ms)
+            && self.schedulers.observe_activity(framework, now)
         {
             self.frameworks.mark(key.clone());
         }
@@ -268,7 +270,7 @@ impl FrameworkReconciler {
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ReconcileWrite> {
         let framework = cache.frameworks.get(key).filter(|f| !f.meta.deleting)?;
         if self.displaced.contains(key) {
@@ -283,10 +285,10 @@ impl FrameworkReconciler {
             &cache.recovery,
             cache.agent_contact,
             *self.observations.get(key)?,
-            now_ms,
+            now,
         );
-        let at_ms = match decision {
-            FailoverAction::Wait(at_ms) => at_ms,
+        let at = match decision {
+            FailoverAction::Wait(at) => at,
             FailoverAction::Disconnect
             | FailoverAction::MarkLost
             | FailoverAction::ClearLost
@@ -294,8 +296,8 @@ impl FrameworkReconciler {
             | FailoverAction::Terminate
             | FailoverAction::RecordTeardown => None,
         };
-        self.timers.set(key, at_ms);
-        failover::action_write(cache, framework, decision, now_ms)
+        self.timers.set(key, at);
+        failover::action_write(cache, framework, decision, now)
     }
 
     /// Returns the operations that kill, trim or delete a task of a terminated framework.

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::bundle::TransactionOperation;
+use manifests::duration::Span;
 
 use release::BlockedDeletionReports;
 
@@ -30,12 +31,13 @@ use crate::model::{
     group,
 };
 use crate::object_cache::{CacheChange, KindCache, ObjectCache, RESOURCE_TYPES};
+use crate::time::UnixMillis;
 
 /// Maximum owners per lookup batch.
 const LOOKUPS_MAX: usize = 256;
 
 /// Added to the delay before a deletion is retried that admission has rejected, which may last for ever.
-pub(super) const FORBIDDEN_DELAY_MS: u64 = 4_000;
+pub(super) const FORBIDDEN_DELAY: Span = Span::from_secs(4);
 
 /// The ownership graph and the garbage collector's state.
 #[derive(Debug, Default)]
@@ -75,54 +77,58 @@ enum OwnerState {
 impl Reconciler for GarbageCollector {
     /// Updates the ownership graph, and marks the affected object, owners and dependents for a
     /// reconcile.
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         let (old, new) = change.metas();
         self.update_graph(|| change.object_ref(), old, new);
     }
 
-    fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now_ms: u64) {
+    fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now: UnixMillis) {
         if let Event::Metadata(resource_type, seen) = event {
             self.apply_metadata_event(resource_type, seen);
         } else if let Event::ResourceTypes(resource_types) = event {
             self.set_resource_types(resource_types.clone());
         } else if let Event::OwnersVerified(results) = event {
-            self.apply_lookups(results, now_ms);
+            self.apply_lookups(results, now);
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        self.report_unlisted(now_ms);
+        self.report_unlisted(now);
         // Reconciling an object may mark its owners, so loop.
-        let mut objects = self.work_queue.take_due(now_ms);
+        let mut objects = self.work_queue.take_due(now);
         while !objects.is_empty() {
             for object in objects {
-                let writes = self.reconcile_object(cluster.cache, &object, now_ms);
+                let writes = self.reconcile_object(cluster.cache, &object, now);
                 self.send(writes, &mut result);
             }
-            objects = self.work_queue.take_due(now_ms);
+            objects = self.work_queue.take_due(now);
         }
-        let events = self.flush_reports(cluster.cache, now_ms);
+        let events = self.flush_reports(cluster.cache, now);
         self.send(events, &mut result);
         while !self.lookups.is_empty() {
             let count = self.lookups.len().min(LOOKUPS_MAX);
             let some = self.lookups.drain(..count).collect();
             result.effects.push(Effect::VerifyOwners(some));
         }
-        let times = [self.work_queue.next_ms(), self.reports.next_ms()];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.work_queue.next_wake(), self.reports.next_wake()];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         self.reports.on_write_result(about, outcome);
         // An object that is already deleted needs no retry.
         let gone = |rejection: &WriteRejection| rejection.code == 404;
         let succeeded = outcome.as_ref().err().is_none_or(gone);
         let is_forbidden = outcome.as_ref().is_err_and(|error| error.code == 403);
-        let delay_ms = u64::from(is_forbidden) * FORBIDDEN_DELAY_MS;
+        let delay = if is_forbidden {
+            FORBIDDEN_DELAY
+        } else {
+            Span::ZERO
+        };
         self.work_queue
-            .write_completed(about, succeeded, now_ms + delay_ms);
+            .write_completed(about, succeeded, now + delay);
     }
 }
 
@@ -218,7 +224,7 @@ impl GarbageCollector {
     }
 
     /// Applies the results of owner lookups.
-    fn apply_lookups(&mut self, results: &[(OwnerRef, Option<bool>)], now_ms: u64) {
+    fn apply_lookups(&mut self, results: &[(OwnerRef, Option<bool>)], now: UnixMillis) {
         for (OwnerRef { uid, object }, exists) in results {
             self.lookups_in_flight.remove(uid);
             let Some(dependents) = self.dependents.get(uid) else {
@@ -245,7 +251,7 @@ impl GarbageCollector {
                 if usable {
                     self.work_queue.mark(dependent.clone());
                 } else {
-                    self.work_queue.postpone(dependent.clone(), now_ms);
+                    self.work_queue.postpone(dependent.clone(), now);
                 }
             }
         }
@@ -256,13 +262,13 @@ impl GarbageCollector {
         &mut self,
         cache: &ObjectCache,
         object: &ObjectRef,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ReconcileWrite> {
         let Some(meta) = self.meta(cache, object).cloned() else {
             return Vec::new();
         };
         if meta.deleting {
-            return self.advance_deletion(cache, object, &meta, now_ms);
+            return self.advance_deletion(cache, object, &meta, now);
         }
         let waiting = |owner: &&OwnerReference| {
             matches!(

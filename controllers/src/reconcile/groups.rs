@@ -16,14 +16,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use expectations::GroupExpectations;
+use manifests::duration::Span;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedGroup, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
+use crate::time::UnixMillis;
 
 /// Retry delay for members that the server rejected. Fixing the cause needs user action.
-const RETRY_DELAY_MS: u64 = 10_000;
+const RETRY_DELAY: Span = Span::from_secs(10);
 
 /// Reconciles task groups.
 #[derive(Debug)]
@@ -38,14 +40,14 @@ impl Default for GroupReconciler {
     fn default() -> Self {
         Self {
             work_queue: WorkQueue::default(),
-            retries: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
+            retries: WorkQueue::with_retry_delay(RETRY_DELAY),
             expectations: BTreeMap::new(),
         }
     }
 }
 
 impl Reconciler for GroupReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Group(delta) = change {
             self.observe_group(delta);
         } else if let CacheChange::Task(delta) = change {
@@ -53,25 +55,25 @@ impl Reconciler for GroupReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.retries.take_due(now_ms) {
+        for key in self.retries.take_due(now) {
             if let Some(expectations) = self.expectations.get_mut(&key) {
                 (expectations.rejection, expectations.retry_scheduled) = (None, false);
             }
             self.work_queue.mark(key);
         }
-        for key in self.work_queue.take_due(now_ms) {
-            if self.reconcile_group(cluster.cache, &key, now_ms, &mut result) {
+        for key in self.work_queue.take_due(now) {
+            if self.reconcile_group(cluster.cache, &key, now, &mut result) {
                 self.work_queue.write_started(key);
             }
         }
-        let times = [self.work_queue.next_ms(), self.retries.next_ms()];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.work_queue.next_wake(), self.retries.next_wake()];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         let key = &about.key;
         let expectations = self.expectations.get_mut(key);
         let newly_rejected =
@@ -81,7 +83,7 @@ impl Reconciler for GroupReconciler {
             self.work_queue.mark(key.clone());
         }
         self.work_queue
-            .write_completed(key, newly_rejected || outcome.is_ok(), now_ms);
+            .write_completed(key, newly_rejected || outcome.is_ok(), now);
     }
 }
 
@@ -128,7 +130,7 @@ impl GroupReconciler {
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
-        now_ms: u64,
+        now: UnixMillis,
         result: &mut ReconcileResult,
     ) -> bool {
         // Tasks that exist follow the spec at once. The cache keeps them pending for the parents.
@@ -146,7 +148,7 @@ impl GroupReconciler {
         if (late || expectations.rejection.is_some())
             && !std::mem::replace(&mut expectations.retry_scheduled, true)
         {
-            self.retries.postpone(key.clone(), now_ms);
+            self.retries.postpone(key.clone(), now);
         }
         if late {
             return false;
@@ -163,7 +165,7 @@ impl GroupReconciler {
                 return true;
             }
         }
-        let status = status::compute(group, &members, expectations.rejection.as_deref(), now_ms);
+        let status = status::compute(group, &members, expectations.rejection.as_deref(), now);
         if status == group.status {
             return false;
         }

@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use foldhash::HashMap;
 use manifests::codec;
 use manifests::condition::{self, Condition};
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
-use manifests::kinds::recovery::{HoldScope, unix_ms};
+use manifests::kinds::recovery::HoldScope;
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde_json::{Value, json};
 
@@ -26,65 +27,70 @@ use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
 use crate::model::{CachedAgent, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::recovery::{silent_after_ms, withholds_losses};
+use crate::recovery::{silent_after, withholds_losses};
+use crate::time::{PausedDeadlines, UnixMillis};
 use crate::txn;
 
 /// Heartbeat polling interval, well below any sensible agent timeout.
-const POLL_INTERVAL_MS: u64 = 1_000;
+const POLL_INTERVAL: Span = Span::from_secs(1);
 
 /// Polling interval while a newly registered agent's first heartbeat is expected.
-const FAST_POLL_INTERVAL_MS: u64 = 50;
+const FAST_POLL_INTERVAL: Span = Span::from_ms(50);
 
 /// How long to poll at the faster rate for a new agent.
-const FAST_POLL_DURATION_MS: u64 = 10_000;
+const FAST_POLL_DURATION: Span = Span::from_secs(10);
 
 /// After reporting its shutdown, an agent may send one more heartbeat within this time. A later
 /// heartbeat comes from a new agent process.
-const FINAL_HEARTBEAT_MS: u64 = 2_000;
+const FINAL_HEARTBEAT: Span = Span::from_secs(2);
 
 /// Reconciles agent phases from heartbeats.
 #[derive(Debug)]
 pub(super) struct AgentLivenessReconciler {
-    timeout_ms: u64,
+    timeout: Span,
     /// Writes and Events queued since the last `reconcile` call.
     transitions: ReconcileResult,
     /// Agents with a phase write in flight.
     in_flight: BTreeSet<ObjectName>,
     /// Agents that are not Ready yet, each with the time at which it started to register.
-    registering: BTreeMap<ObjectName, u64>,
+    registering: BTreeMap<ObjectName, UnixMillis>,
     /// The boot id of each agent process that reported its shutdown.
     stopped: BTreeMap<ObjectName, String>,
     /// The current heartbeat polling interval.
-    poll_ms: u64,
+    poll_interval: Span,
 }
 
 impl AgentLivenessReconciler {
-    pub(super) fn new(timeout_ms: u64) -> Self {
+    pub(super) fn new(timeout: Span) -> Self {
         Self {
-            timeout_ms,
+            timeout,
             transitions: ReconcileResult::default(),
             in_flight: BTreeSet::new(),
             registering: BTreeMap::new(),
             stopped: BTreeMap::new(),
-            poll_ms: POLL_INTERVAL_MS,
+            poll_interval: POLL_INTERVAL,
         }
     }
 
     /// Queues the phase transitions that this heartbeat report requires.
-    fn apply_heartbeats(&mut self, cache: &ObjectCache, heartbeats: &HeartbeatAges, now_ms: u64) {
+    fn apply_heartbeats(
+        &mut self,
+        cache: &ObjectCache,
+        heartbeats: &HeartbeatAges,
+        now: UnixMillis,
+    ) {
         let by_agent = heartbeats.items.iter();
         let by_agent: HashMap<&str, &HeartbeatAge> = by_agent
             .map(|heartbeat| (&*heartbeat.agent, heartbeat))
             .collect();
         for agent in cache.agents.iter() {
             let heartbeat = by_agent.get(&*agent.name).copied();
-            let age_ms = heartbeat.map(|heartbeat| heartbeat.age_ms);
-            let silence_ms =
-                age_ms.unwrap_or_else(|| first_heartbeat_wait_ms(agent, heartbeats, now_ms));
-            let silent = self.has_timed_out(cache, agent, silence_ms, now_ms);
+            let age = heartbeat.map(|heartbeat| Span::from_ms(heartbeat.age_ms));
+            let silence = age.unwrap_or_else(|| first_heartbeat_wait(agent, heartbeats, now));
+            let silent = self.has_timed_out(cache, agent, silence, now);
             let next = if agent.is_stopped() {
                 let returned =
-                    heartbeat.is_some_and(|heartbeat| self.has_returned(agent, heartbeat, now_ms));
+                    heartbeat.is_some_and(|heartbeat| self.has_returned(agent, heartbeat, now));
                 transition_after_stop(agent.phase, returned && !silent)
             } else {
                 // Only a silent agent needs the lookup.
@@ -95,33 +101,33 @@ impl AgentLivenessReconciler {
                 let is_withheld = next == AgentPhase::Unreachable
                     && !agent.is_stopped()
                     && withholds_losses(cache);
-                self.queue_transition(agent, next, is_withheld, now_ms);
+                self.queue_transition(agent, next, is_withheld, now);
             }
         }
     }
 
-    /// `silence_ms` is how long this leader has received no heartbeat.
+    /// `silence` is how long this leader has received no heartbeat.
     fn has_timed_out(
         &self,
         cache: &ObjectCache,
         agent: &CachedAgent,
-        silence_ms: u64,
-        now_ms: u64,
+        silence: Span,
+        now: UnixMillis,
     ) -> bool {
-        if silence_ms <= silent_after_ms(self.timeout_ms) {
+        if silence <= silent_after(self.timeout) {
             return false;
         }
         let recovery = &cache.recovery;
-        let since_ms = recovery.silent_since.get(&*agent.name).map(unix_ms);
-        let deadline_ms = since_ms
-            .and_then(|ms| recovery.deadline_ms(HoldScope::Heartbeats, ms, self.timeout_ms));
-        let own_ms = now_ms
-            .saturating_add(self.timeout_ms)
-            .saturating_sub(silence_ms);
-        let at_ms = deadline_ms.map_or(own_ms, |at_ms| at_ms.min(own_ms));
+        let since = recovery
+            .silent_since
+            .get(&*agent.name)
+            .map(UnixMillis::from);
+        let deadline =
+            since.and_then(|since| recovery.deadline(HoldScope::Heartbeats, since, self.timeout));
+        let own = now.saturating_add(self.timeout).saturating_sub(silence);
+        let at = deadline.map_or(own, |at| at.min(own));
         // The heartbeat that preceded a timeout does not end it.
-        agent.phase == AgentPhase::Unreachable
-            || cache.agent_contact.confirmed_ms(at_ms, now_ms) < now_ms
+        agent.phase == AgentPhase::Unreachable || cache.agent_contact.confirmed_at(at, now) < now
     }
 
     /// Queues a phase write, unless one for the agent is already in flight.
@@ -130,15 +136,15 @@ impl AgentLivenessReconciler {
         agent: &CachedAgent,
         next: AgentPhase,
         is_withheld: bool,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         if self.in_flight.insert(agent.name.clone()) {
             self.transitions
                 .writes
-                .push(phase_write(agent, next, is_withheld, now_ms));
+                .push(phase_write(agent, next, is_withheld, now));
             self.transitions
                 .records
-                .push(phase_event(agent, next, self.timeout_ms));
+                .push(phase_event(agent, next, self.timeout));
         }
     }
 
@@ -148,89 +154,91 @@ impl AgentLivenessReconciler {
     ///
     /// Current agents clear the `Stopped` condition on startup, but agents of release 59ace76 do
     /// not.
-    fn has_returned(&self, agent: &CachedAgent, heartbeat: &HeartbeatAge, now_ms: u64) -> bool {
+    fn has_returned(&self, agent: &CachedAgent, heartbeat: &HeartbeatAge, now: UnixMillis) -> bool {
         let last = self.stopped.get(&agent.name);
-        let heartbeat_ms = now_ms.saturating_sub(heartbeat.age_ms);
+        let heartbeat_at = now.saturating_sub(Span::from_ms(heartbeat.age_ms));
         last.is_some_and(|last| *last != heartbeat.boot_id)
-            || heartbeat_ms > agent.since_ms.saturating_add(FINAL_HEARTBEAT_MS)
+            || heartbeat_at > agent.since.saturating_add(FINAL_HEARTBEAT)
     }
 
     /// Marks an agent that reports its shutdown as Unreachable, so that it gets no more tasks.
-    fn handle_shutdown(&mut self, agent: &CachedAgent, now_ms: u64) {
+    fn handle_shutdown(&mut self, agent: &CachedAgent, now: UnixMillis) {
         if !agent.is_stopped() {
             self.stopped.remove(&agent.name);
         } else if let Some(next) = transition_after_stop(agent.phase, false) {
             let last = agent.boot_id.clone().unwrap_or_default();
             self.stopped.insert(agent.name.clone(), last);
-            self.queue_transition(agent, next, false, now_ms);
+            self.queue_transition(agent, next, false, now);
         }
     }
 
     /// Returns the heartbeat polling interval, and the time at which fast polling ends if it is
     /// active. Polling is faster while an agent registers, so that the agent becomes Ready
     /// promptly.
-    fn poll_interval(&self, cache: &ObjectCache, now_ms: u64) -> (u64, Option<u64>) {
+    fn poll_interval(&self, cache: &ObjectCache, now: UnixMillis) -> (Span, Option<UnixMillis>) {
         let ends = self.registering.values();
-        let ends = ends.map(|since_ms| since_ms.saturating_add(FAST_POLL_DURATION_MS));
-        let Some(end_ms) = ends.filter(|end_ms| now_ms < *end_ms).max() else {
-            return (POLL_INTERVAL_MS, None);
+        let ends = ends.map(|since| since.saturating_add(FAST_POLL_DURATION));
+        let Some(end) = ends.filter(|end| now < *end).max() else {
+            return (POLL_INTERVAL, None);
         };
         // Each response lists all agents, so poll less often in large clusters.
         let agents = u64::try_from(cache.agents.len()).unwrap_or(u64::MAX);
-        let interval_ms = FAST_POLL_INTERVAL_MS.saturating_add(agents / 20);
-        (interval_ms.min(POLL_INTERVAL_MS), Some(end_ms))
+        let interval = FAST_POLL_INTERVAL.saturating_add(Span::from_ms(agents / 20));
+        (interval.min(POLL_INTERVAL), Some(end))
     }
 }
 
 impl Reconciler for AgentLivenessReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now: UnixMillis) {
         let CacheChange::Agent(delta) = change else {
             return;
         };
         self.registering.remove(&delta.latest().name);
         match &delta.new {
-            Some(agent) => self.handle_shutdown(agent, now_ms),
+            Some(agent) => self.handle_shutdown(agent, now),
             None => _ = self.stopped.remove(&delta.latest().name),
         }
         if let Some(agent) = &delta.new
             && agent.phase == AgentPhase::Registering
         {
             // The creation time may come from a clock that was ahead.
-            let since_ms = agent.meta.created_ms.min(now_ms);
-            self.registering.insert(agent.name.clone(), since_ms);
+            let since = agent.meta.created_at.min(now);
+            self.registering.insert(agent.name.clone(), since);
         }
     }
 
-    fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now_ms: u64) {
+    fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now: UnixMillis) {
         if let Event::Heartbeats(heartbeats) = event {
-            self.apply_heartbeats(cache, heartbeats, now_ms);
+            self.apply_heartbeats(cache, heartbeats, now);
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = std::mem::take(&mut self.transitions);
-        let (poll_ms, until_ms) = self.poll_interval(cluster.cache, now_ms);
-        if std::mem::replace(&mut self.poll_ms, poll_ms) != poll_ms {
-            result.effects.push(Effect::SetHeartbeatInterval(poll_ms));
+        let (poll_interval, until) = self.poll_interval(cluster.cache, now);
+        if std::mem::replace(&mut self.poll_interval, poll_interval) != poll_interval {
+            result
+                .effects
+                .push(Effect::SetHeartbeatInterval(poll_interval));
         }
-        result.wake_ms = until_ms;
+        result.wake_at = until;
         result
     }
 
     /// After a rejection, the next heartbeat report triggers a retry.
-    fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, _now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, _now: UnixMillis) {
         self.in_flight.remove(&about.key.name);
     }
 }
 
 /// Returns how long this leader has waited for an agent's first heartbeat.
-fn first_heartbeat_wait_ms(agent: &CachedAgent, heartbeats: &HeartbeatAges, now_ms: u64) -> u64 {
+fn first_heartbeat_wait(agent: &CachedAgent, heartbeats: &HeartbeatAges, now: UnixMillis) -> Span {
     match agent.phase {
         AgentPhase::Registering => {
-            let age_ms = now_ms.saturating_sub(agent.meta.created_ms);
-            heartbeats.leading_ms.min(age_ms)
+            let age = now.saturating_since(agent.meta.created_at);
+            Span::from_ms(heartbeats.leading_ms).min(age)
         }
-        AgentPhase::Ready | AgentPhase::Unreachable => heartbeats.leading_ms,
+        AgentPhase::Ready | AgentPhase::Unreachable => Span::from_ms(heartbeats.leading_ms),
     }
 }
 
@@ -270,7 +278,7 @@ fn phase_write(
     agent: &CachedAgent,
     phase: AgentPhase,
     is_withheld: bool,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReconcileWrite {
     let (status, reason) = match phase {
         AgentPhase::Ready => ("True", "Heartbeat"),
@@ -284,19 +292,19 @@ fn phase_write(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: None,
-        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now))).ok(),
     };
     // Keep the `Stopped` condition that the agent wrote, until the agent is Ready again.
     if phase == AgentPhase::Ready || !agent.is_stopped() {
         condition::set(&mut conditions, ready);
     }
-    conditions.extend(is_withheld.then(|| withheld_condition(now_ms)));
+    conditions.extend(is_withheld.then(|| withheld_condition(now)));
     let status =
-        json!({ "phase": phase, "since": txn::format_time(now_ms), "conditions": conditions });
+        json!({ "phase": phase, "since": txn::format_time(now), "conditions": conditions });
     ReconcileWrite::status_if_unchanged(agent, &status)
 }
 
-fn phase_event(agent: &CachedAgent, phase: AgentPhase, silence_ms: u64) -> EventRecord {
+fn phase_event(agent: &CachedAgent, phase: AgentPhase, silence: Span) -> EventRecord {
     let (warning, reason, message) = match phase {
         AgentPhase::Ready => (
             false,
@@ -311,7 +319,7 @@ fn phase_event(agent: &CachedAgent, phase: AgentPhase, silence_ms: u64) -> Event
         AgentPhase::Unreachable => (
             true,
             "AgentUnreachable",
-            format!("no heartbeat for {} s", silence_ms / 1_000),
+            format!("no heartbeat for {} s", silence.as_secs()),
         ),
         AgentPhase::Registering => (
             false,

@@ -23,6 +23,7 @@ mod timers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::recovery::HoldScope;
 use manifests::lifecycle::{AGENT_LOST, TaskState, terminal_conditions};
@@ -41,11 +42,12 @@ use crate::event::Event;
 use crate::evict::{EvictionCause, evict};
 use crate::model::{CachedAgent, CachedTask, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::recovery::silent_after_ms;
+use crate::recovery::silent_after;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Retry delay after a write, or when no decision was possible yet.
-const RETRY_DELAY_MS: u64 = 1_000;
+const RETRY_DELAY: Span = Span::from_secs(1);
 
 /// Marks runs as lost when their agent has been unreachable for too long.
 #[derive(Debug)]
@@ -54,10 +56,10 @@ pub(super) struct LostTaskReconciler {
     timers: LostAgentTimers,
     rate_limiter: ReplacementRateLimiter,
     /// For each rate-limited agent, the earliest time at which its tasks may be replaced.
-    slots: BTreeMap<ObjectName, u64>,
+    slots: BTreeMap<ObjectName, UnixMillis>,
     /// When this leader's term started. `None` until the first heartbeat report.
-    leader_since_ms: Option<u64>,
-    window_ms: u64,
+    leader_since: Option<UnixMillis>,
+    window: Span,
     /// Agents that sent a recent heartbeat, but are still in phase Unreachable.
     returning: BTreeSet<ObjectName>,
     /// In-flight writes, each with the agent it concerns.
@@ -65,13 +67,13 @@ pub(super) struct LostTaskReconciler {
 }
 
 impl LostTaskReconciler {
-    pub(super) fn new(agent_timeout_ms: u64) -> Self {
+    pub(super) fn new(agent_timeout: Span) -> Self {
         Self {
             timers: LostAgentTimers::default(),
             rate_limiter: ReplacementRateLimiter::default(),
             slots: BTreeMap::new(),
-            leader_since_ms: None,
-            window_ms: silent_after_ms(agent_timeout_ms),
+            leader_since: None,
+            window: silent_after(agent_timeout),
             returning: BTreeSet::new(),
             in_flight: BTreeMap::new(),
         }
@@ -84,28 +86,28 @@ impl LostTaskReconciler {
         cache: &ObjectCache,
         agent: &CachedAgent,
         result: &mut ReconcileResult,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let units = replacement_units(cache, agent).into_iter();
         let units = units.filter(|unit| !self.in_flight.contains_key(&unit.object_ref()));
-        let due_ms =
-            |unit: &ReplacementUnit<'_>| cache.agent_contact.confirmed_ms(unit.at_ms, now_ms);
+        let due_at = |unit: &ReplacementUnit<'_>| cache.agent_contact.confirmed_at(unit.at, now);
         let (due, later): (Vec<ReplacementUnit<'_>>, Vec<ReplacementUnit<'_>>) =
-            units.partition(|unit| due_ms(unit) <= now_ms);
+            units.partition(|unit| due_at(unit) <= now);
         let count: usize = due.iter().map(|unit| unit.tasks.len()).sum();
         let hold = match cache.recovery.held_by(HoldScope::LostHosts) {
             Some(cause) => Some(ReplacementDelay::Held(cause)),
             None if count == 0 => None,
-            None => self.replacement_delay(agent, count, now_ms),
+            None => self.replacement_delay(agent, count, now),
         };
-        let times = later.iter().map(due_ms);
-        let times = times.chain(hold.and_then(|hold| hold.until_ms(now_ms)));
-        if let Some(at_ms) = times.min() {
-            self.timers.schedule(&agent.name, at_ms.max(now_ms + 1));
+        let times = later.iter().map(due_at);
+        let times = times.chain(hold.and_then(|hold| hold.until(now)));
+        if let Some(at) = times.min() {
+            self.timers
+                .schedule(&agent.name, at.max(now + Span::from_ms(1)));
         }
         let mut writes = Vec::new();
         if hold.is_none() {
-            writes.extend(due.iter().map(|unit| give_up(agent, unit, now_ms)));
+            writes.extend(due.iter().map(|unit| give_up(agent, unit, now)));
             let tasks = due.iter().flat_map(|unit| &unit.tasks);
             result
                 .records
@@ -113,7 +115,7 @@ impl LostTaskReconciler {
         }
         let agent_ref = object_ref(agent);
         if !self.in_flight.contains_key(&agent_ref) {
-            writes.extend(hold::condition_write(cache, agent, hold, now_ms));
+            writes.extend(hold::condition_write(cache, agent, hold, now));
         }
         let in_flight = writes.iter().map(|write| write.object.clone());
         self.in_flight
@@ -127,31 +129,29 @@ impl LostTaskReconciler {
         &mut self,
         agent: &CachedAgent,
         tasks: usize,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ReplacementDelay> {
-        let led_ms = self
-            .leader_since_ms
-            .map(|since| now_ms.saturating_sub(since));
-        let has_listened = led_ms.is_some_and(|led_ms| led_ms >= self.window_ms);
+        let led = self.leader_since.map(|since| now.saturating_since(since));
+        let has_listened = led.is_some_and(|led| led >= self.window);
         if !has_listened || self.returning.contains(&agent.name) {
             return Some(ReplacementDelay::AwaitingHeartbeats);
         }
-        let slot_ms = self.slots.remove(&agent.name);
-        let slot_ms = slot_ms.unwrap_or_else(|| self.rate_limiter.reserve(tasks, now_ms));
-        (slot_ms > now_ms).then(|| {
-            self.slots.insert(agent.name.clone(), slot_ms);
-            ReplacementDelay::RateLimited(slot_ms)
+        let slot_at = self.slots.remove(&agent.name);
+        let slot_at = slot_at.unwrap_or_else(|| self.rate_limiter.reserve(tasks, now));
+        (slot_at > now).then(|| {
+            self.slots.insert(agent.name.clone(), slot_at);
+            ReplacementDelay::RateLimited(slot_at)
         })
     }
 }
 
 impl Reconciler for LostTaskReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Agent(delta) = change {
             let name = &delta.latest().name;
             let silent = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
             if delta.new.as_ref().filter(silent).is_some() {
-                self.timers.schedule(name, 0);
+                self.timers.schedule(name, UnixMillis::EPOCH);
             } else {
                 self.timers.cancel(name);
                 self.slots.remove(name);
@@ -163,21 +163,21 @@ impl Reconciler for LostTaskReconciler {
             if task.state == TaskState::Unreachable
                 && let Some(agent) = &task.agent
             {
-                self.timers.schedule(agent, 0);
+                self.timers.schedule(agent, UnixMillis::EPOCH);
             }
         }
     }
 
-    fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now_ms: u64) {
+    fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now: UnixMillis) {
         let Event::Heartbeats(heartbeats) = event else {
             return;
         };
-        self.leader_since_ms = Some(now_ms.saturating_sub(heartbeats.leading_ms));
+        self.leader_since = Some(now.saturating_sub(Span::from_ms(heartbeats.leading_ms)));
         let recent = heartbeats.items.iter();
-        let recent = recent.filter(|heartbeat| heartbeat.age_ms <= self.window_ms);
+        let recent = recent.filter(|heartbeat| Span::from_ms(heartbeat.age_ms) <= self.window);
         let returning = recent.filter_map(|heartbeat| {
             let agent = cache.agents.get(&*heartbeat.agent)?;
-            let is_new = now_ms.saturating_sub(heartbeat.age_ms) > agent.since_ms;
+            let is_new = now.saturating_sub(Span::from_ms(heartbeat.age_ms)) > agent.since;
             (agent.phase == AgentPhase::Unreachable && is_new).then(|| agent.name.clone())
         });
         self.returning = returning.collect();
@@ -192,40 +192,40 @@ impl Reconciler for LostTaskReconciler {
             .iter()
             .filter(|agent| agent.phase == AgentPhase::Unreachable)
         {
-            self.timers.schedule(&agent.name, 0);
+            self.timers.schedule(&agent.name, UnixMillis::EPOCH);
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        while let Some(name) = self.timers.pop_expired(now_ms) {
+        while let Some(name) = self.timers.pop_expired(now) {
             let agent = cluster.cache.agents.get(&name);
             if let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Unreachable) {
-                self.reconcile_agent(cluster.cache, agent, &mut result, now_ms);
+                self.reconcile_agent(cluster.cache, agent, &mut result, now);
             }
         }
-        result.wake_ms = self.timers.next_ms();
+        result.wake_at = self.timers.next_wake();
         result
     }
 
     /// Schedules another check of the agent after any write result, since the agent's condition may
     /// have become outdated during the write. The check is delayed so that the cache can catch up.
-    fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, now: UnixMillis) {
         if let Some(agent) = self.in_flight.remove(about) {
-            self.timers.schedule(&agent, now_ms + RETRY_DELAY_MS);
+            self.timers.schedule(&agent, now + RETRY_DELAY);
         }
     }
 }
 
 /// Returns the write that atomically ends all tasks of a replacement unit. It fails if any of the
 /// tasks changed, since a change may mean that the agent is reachable again.
-fn give_up(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now_ms: u64) -> ReconcileWrite {
+fn give_up(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now: UnixMillis) -> ReconcileWrite {
     let operations = unit.tasks.iter().flat_map(|task| {
         if task.pod.is_some() {
             let message = "Taint manager: deleting due to NoExecute taint";
-            return evict(task, EvictionCause::Drained, message, now_ms);
+            return evict(task, EvictionCause::Drained, message, now);
         }
-        let body = json!({ "metadata": txn::task_preconditions(task), "status": lost_status(agent, task, now_ms) });
+        let body = json!({ "metadata": txn::task_preconditions(task), "status": lost_status(agent, task, now) });
         vec![txn::patch_status("tasks", &task.key, body)]
     });
     ReconcileWrite {
@@ -241,12 +241,12 @@ fn eviction_event(task: &CachedTask) -> Option<EventRecord> {
     Some(EventRecord::for_task(task, "TaintManagerEviction", message))
 }
 
-fn lost_status(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
+fn lost_status(agent: &CachedAgent, task: &CachedTask, now: UnixMillis) -> Value {
     let state = TaskState::Lost;
     let message = format!(
         "agent {} has been unreachable since {}; it will stop run {} if it returns",
         agent.name,
-        txn::format_time(agent.since_ms),
+        txn::format_time(agent.since),
         task.attempt.saturating_add(1)
     );
     json!({
@@ -254,7 +254,7 @@ fn lost_status(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
         "source": "Controller",
         "reason": AGENT_LOST,
         "message": message,
-        "finishedAt": txn::format_micro_time(now_ms),
-        "conditions": terminal_conditions(state, Some(AGENT_LOST), Some(&message), Some(&txn::condition_time(now_ms))),
+        "finishedAt": txn::format_micro_time(now),
+        "conditions": terminal_conditions(state, Some(AGENT_LOST), Some(&message), Some(&txn::condition_time(now))),
     })
 }

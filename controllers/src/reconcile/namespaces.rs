@@ -4,15 +4,18 @@ mod conditions;
 
 use std::collections::BTreeMap;
 
-use super::garbage::FORBIDDEN_DELAY_MS;
+use manifests::duration::Span;
+
+use super::garbage::FORBIDDEN_DELAY;
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::effect::{Effect, WriteOutcome};
 use crate::event::Event;
 use crate::model::{NamespaceContents, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 
 /// Delay before a namespace that still has objects is purged again.
-const RETRY_DELAY_MS: u64 = 500;
+const RETRY_DELAY: Span = Span::from_ms(500);
 
 /// Reconciles terminating namespaces.
 #[derive(Debug)]
@@ -25,14 +28,14 @@ pub(super) struct NamespaceReconciler {
 impl Default for NamespaceReconciler {
     fn default() -> Self {
         Self {
-            work_queue: WorkQueue::with_retry_delay(RETRY_DELAY_MS),
+            work_queue: WorkQueue::with_retry_delay(RETRY_DELAY),
             purge_results: BTreeMap::new(),
         }
     }
 }
 
 impl Reconciler for NamespaceReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Namespace(delta) = change
             && let Some(namespace) = &delta.new
             && namespace.meta.deleting
@@ -42,30 +45,29 @@ impl Reconciler for NamespaceReconciler {
         }
     }
 
-    fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now_ms: u64) {
+    fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now: UnixMillis) {
         if let Event::NamespacePurged(namespace, contents) = event {
             let key = ObjectKey::new("", namespace);
-            let delay_ms = if contents.failures.is_empty() {
-                0
+            let delay = if contents.failures.is_empty() {
+                Span::ZERO
             } else {
-                FORBIDDEN_DELAY_MS
+                FORBIDDEN_DELAY
             };
             self.work_queue
-                .write_completed(&key, contents.is_empty(), now_ms + delay_ms);
+                .write_completed(&key, contents.is_empty(), now + delay);
             self.purge_results.insert(key, contents.clone());
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         let namespaces = &cluster.cache.namespaces;
         for (key, contents) in std::mem::take(&mut self.purge_results) {
             let namespace = namespaces.get(&key).filter(|n| n.meta.deleting);
-            let write =
-                namespace.and_then(|n| conditions::write(cluster.cache, n, &contents, now_ms));
+            let write = namespace.and_then(|n| conditions::write(cluster.cache, n, &contents, now));
             result.writes.extend(write);
         }
-        for key in self.work_queue.take_due(now_ms) {
+        for key in self.work_queue.take_due(now) {
             if namespaces.get(&key).is_some_and(|n| n.meta.deleting) {
                 result
                     .effects
@@ -73,14 +75,14 @@ impl Reconciler for NamespaceReconciler {
                 self.work_queue.write_started(key);
             }
         }
-        result.wake_ms = self.work_queue.next_ms();
+        result.wake_at = self.work_queue.next_wake();
         result
     }
 
     /// A rejected condition write is retried after the next purge.
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         if outcome.is_err() {
-            self.work_queue.postpone(about.key.clone(), now_ms);
+            self.work_queue.postpone(about.key.clone(), now);
         }
     }
 }

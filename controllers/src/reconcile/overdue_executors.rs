@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 use manifests::lifecycle::TaskState;
 
@@ -12,45 +13,46 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::evict::{EvictionCause, evict};
 use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::time::{PausedDeadlines, UnixMillis};
 
 /// The interval between checks. An executor also gets this long to report the task's end.
-const CHECK_INTERVAL_MS: u64 = 5_000;
+const CHECK_INTERVAL: Span = Span::from_secs(5);
 
 /// Watches the preempted tasks of executors until they end.
 #[derive(Debug, Default)]
 pub(super) struct OverdueExecutorReconciler {
     /// The tasks, each with the time since which this leader has waited for it.
-    awaited: BTreeMap<ObjectKey, u64>,
-    next_check_ms: u64,
+    awaited: BTreeMap<ObjectKey, UnixMillis>,
+    next_check: UnixMillis,
 }
 
 impl Reconciler for OverdueExecutorReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now: UnixMillis) {
         let CacheChange::Task(delta) = change else {
             return;
         };
         let key = &delta.latest().key;
         if delta.new.as_deref().is_some_and(is_awaited) {
-            self.awaited.entry(key.clone()).or_insert(now_ms);
+            self.awaited.entry(key.clone()).or_insert(now);
         } else {
             self.awaited.remove(key);
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         if self.awaited.is_empty() {
             return result;
         }
-        if self.next_check_ms <= now_ms {
-            self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
-            for (key, since_ms) in &self.awaited {
+        if self.next_check <= now {
+            self.next_check = now + CHECK_INTERVAL;
+            for (key, since) in &self.awaited {
                 result
                     .writes
-                    .extend(preempt_if_overdue(cluster.cache, key, *since_ms, now_ms));
+                    .extend(preempt_if_overdue(cluster.cache, key, *since, now));
             }
         }
-        result.wake_ms = Some(self.next_check_ms);
+        result.wake_at = Some(self.next_check);
         result
     }
 }
@@ -65,20 +67,15 @@ fn is_awaited(task: &CachedTask) -> bool {
 fn preempt_if_overdue(
     cache: &ObjectCache,
     key: &ObjectKey,
-    since_ms: u64,
-    now_ms: u64,
+    since: UnixMillis,
+    now: UnixMillis,
 ) -> Option<ReconcileWrite> {
     let task = cache.tasks.get(key)?;
     let bound = cache.run_time_of(cache.charged_pool(task)?).grace_bound();
-    let wait_ms = bound
-        .ms()
-        .max(task.stop_ms())
-        .saturating_add(CHECK_INTERVAL_MS);
-    if now_ms
-        < cache
-            .recovery
-            .deadline_ms(HoldScope::Cluster, since_ms, wait_ms)?
-    {
+    let wait = bound
+        .max(task.stop_duration())
+        .saturating_add(CHECK_INTERVAL);
+    if now < cache.recovery.deadline(HoldScope::Cluster, since, wait)? {
         return None;
     }
     let executor = cache.tasks.get(&key.sibling(task.executor.as_ref()?))?;
@@ -86,7 +83,7 @@ fn preempt_if_overdue(
         "it did not stop the preempted task {} within {bound}",
         key.name
     );
-    let operations = evict(executor, EvictionCause::Preempted, &message, now_ms);
+    let operations = evict(executor, EvictionCause::Preempted, &message, now);
     let object = object_ref(&**executor);
     (!operations.is_empty()).then_some(ReconcileWrite { object, operations })
 }
@@ -109,9 +106,9 @@ mod tests {
             task["spec"]["executor"] = json!("e");
             task["status"]["eviction"] = json!({ "reason": reason });
             fixture.observe("tasks", "t", task);
-            fixture.now_ms += 300_000;
+            fixture.now += Span::from_secs(300);
             assert_eq!(fixture.reconcile().writes, []);
-            fixture.now_ms += CHECK_INTERVAL_MS;
+            fixture.now += CHECK_INTERVAL;
             let writes = fixture.reconcile().writes;
             assert_eq!(writes.len(), count, "{reason}");
             assert!(writes.iter().all(|write| &*write.object.key.name == "e"));

@@ -9,6 +9,7 @@ use crate::evict::{EvictionCause, evict};
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectDelta, object_ref};
 use crate::reconcile::{ReconcileResult, ReconcileWrite};
+use crate::time::UnixMillis;
 
 /// Maximum number of pending evictions. Further evictions are issued as the watch reports the
 /// pending ones.
@@ -60,13 +61,13 @@ impl PendingEvictions {
         tasks: &[&Arc<CachedTask>],
         reason: EvictionCause,
         message: &str,
-        now_ms: u64,
+        now: UnixMillis,
         result: &mut ReconcileResult,
     ) {
         let Some(first) = tasks.first() else { return };
         let mut operations = Vec::new();
         for task in tasks {
-            operations.extend(evict(task, reason, message, now_ms));
+            operations.extend(evict(task, reason, message, now));
             let pending = task.agent.clone().map(|agent| (agent, first.key.clone()));
             self.0
                 .extend(pending.map(|pending| (task.key.clone(), pending)));

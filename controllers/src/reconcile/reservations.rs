@@ -31,9 +31,10 @@ mod pass_scope;
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::ReservationStatus;
 
-pub(super) use self::advance::displaced_start_ms;
+pub(super) use self::advance::displaced_start;
 use self::enlarged::EnlargedReservations;
 use self::pass_scope::PassScope;
 use super::pending_evictions::PendingEvictions;
@@ -42,10 +43,9 @@ use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
 use crate::evict::{EvictionCause, evicted_together, restarts_elsewhere};
 use crate::ledger::{Booking, Ledger};
-use crate::model::{
-    BOOKING_LEAD_MS, CachedReservation, CachedTask, ObjectKey, ObjectName, ObjectRef,
-};
+use crate::model::{BOOKING_LEAD, CachedReservation, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 
 /// Maximum passes per second while a reservation waits for capacity. Each pass checks every agent,
 /// and any allocator activity may trigger one.
@@ -56,10 +56,10 @@ const AGENT_CHECKS_MAX: usize = 100_000;
 
 /// Interval between attempts to evict a task from a reserved agent while a disruption budget blocks
 /// the eviction.
-const RETRY_MS: u64 = 2_000;
+const RETRY_DELAY: Span = Span::from_secs(2);
 
 /// Delay of the pass that follows a change of tasks while a reservation has yet to start.
-const ADVANCE_DELAY_MS: u64 = 500;
+const ADVANCE_DELAY: Span = Span::from_ms(500);
 
 /// Reconciles all reservations together, because they compete for the same agents. No reconcile
 /// pass runs while a write is in flight, since the ledger learns which agents were chosen only when
@@ -70,7 +70,7 @@ pub(super) struct ReservationReconciler {
     scope: PassScope,
     enlarged: EnlargedReservations,
     /// The current time in whole seconds, and the number of reconcile passes in that second.
-    passes: (u64, usize),
+    passes: (UnixMillis, usize),
     /// The ledger's stamp at the last reconcile pass. While the stamp is unchanged, no capacity has
     /// been freed.
     stamp: Option<u64>,
@@ -78,7 +78,7 @@ pub(super) struct ReservationReconciler {
     evictions: PendingEvictions,
     /// The next time at which a reservation's expiry needs handling or a blocked eviction is
     /// retried.
-    next_ms: Option<u64>,
+    next_at: Option<UnixMillis>,
     /// Whether the last pass saw a reservation that has yet to start, or to clear its planned agents.
     has_advance: bool,
     /// Bookings that are in the ledger since their write was sent, so that no task gets in between.
@@ -95,11 +95,11 @@ struct AssumedBookings {
 }
 
 impl Reconciler for ReservationReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, now: UnixMillis) {
         if let CacheChange::Task(delta) = change {
             self.evictions.observe(delta);
             if self.has_advance {
-                self.wake_by(Some(now_ms + ADVANCE_DELAY_MS));
+                self.wake_by(Some(now + ADVANCE_DELAY));
             }
         }
         let is_limited = matches!(change, CacheChange::Pool(delta)
@@ -124,7 +124,7 @@ impl Reconciler for ReservationReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         let cache = cluster.cache;
         let stamp = cluster.ledger.stamp();
@@ -133,30 +133,30 @@ impl Reconciler for ReservationReconciler {
         };
         let waiting = self.stamp != Some(stamp) && cache.reservations.iter().any(waits);
         // After a rejection, wait for the retry delay.
-        let resume_ms = self
+        let resume_at = self
             .work_queue
-            .next_ms()
-            .or_else(|| self.throttled_until_ms(waiting, cache.agents.len(), now_ms));
+            .next_wake()
+            .or_else(|| self.throttled_until(waiting, cache.agents.len(), now));
         // Clear an expired timer. The next pass sets it again, but that pass may first have to wait
         // for the response to a write.
-        let due = self.next_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
+        let due = self.next_at.take_if(|at| *at <= now).is_some();
         if due || self.has_advance {
             self.scope = PassScope::All;
         }
-        if due || waiting && resume_ms.is_none() {
+        if due || waiting && resume_at.is_none() {
             self.work_queue.mark(());
         }
-        if !self.work_queue.take_due(now_ms).is_empty() {
+        if !self.work_queue.take_due(now).is_empty() {
             self.stamp = Some(stamp);
-            self.next_ms = cache
+            self.next_at = cache
                 .reservations
                 .iter()
-                .filter_map(|reservation| expiry::next_ms(reservation, now_ms))
+                .filter_map(|reservation| expiry::next_wake(reservation, now))
                 .min();
             self.forget_assumed(cache, cluster.ledger);
-            self.enlarged.shrink(&cluster, &mut result, now_ms);
+            self.enlarged.shrink(&cluster, &mut result, now);
             let changed = if result.writes.is_empty() {
-                reconcile_all(&cluster, &self.scope, &mut result, now_ms)
+                reconcile_all(&cluster, &self.scope, &mut result, now)
             } else {
                 None
             };
@@ -170,33 +170,32 @@ impl Reconciler for ReservationReconciler {
             if let Some((reservation, status)) = changed.filter(|(_, status)| status.is_ahead()) {
                 self.assume(cluster.ledger, reservation, &status);
             }
-            self.evict_foreign_tasks(cache, &mut result, now_ms);
-            self.prepare_starts(&cluster, &mut result, now_ms);
+            self.evict_foreign_tasks(cache, &mut result, now);
+            self.prepare_starts(&cluster, &mut result, now);
         }
-        let times = [self.work_queue.next_ms().or(resume_ms), self.next_ms];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.work_queue.next_wake().or(resume_at), self.next_at];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         if about.resource_type.plural == "tasks" {
             // An eviction or a handover.
             if outcome.is_err() {
                 self.evictions.forget(&about.key);
-                let delay_ms = if self.has_advance {
-                    ADVANCE_DELAY_MS
+                let delay = if self.has_advance {
+                    ADVANCE_DELAY
                 } else {
-                    RETRY_MS
+                    RETRY_DELAY
                 };
-                self.wake_by(Some(now_ms.saturating_add(delay_ms)));
+                self.wake_by(Some(now.saturating_add(delay)));
             }
             return;
         }
         for assumed in &mut self.assumed {
             assumed.has_failed |= outcome.is_err() && assumed.reservation.key == about.key;
         }
-        self.work_queue
-            .write_completed(&(), outcome.is_ok(), now_ms);
+        self.work_queue.write_completed(&(), outcome.is_ok(), now);
         if outcome.is_ok() {
             self.work_queue.mark(());
         }
@@ -204,8 +203,8 @@ impl Reconciler for ReservationReconciler {
 }
 
 impl ReservationReconciler {
-    fn wake_by(&mut self, at_ms: Option<u64>) {
-        self.next_ms = self.next_ms.into_iter().chain(at_ms).min();
+    fn wake_by(&mut self, at: Option<UnixMillis>) {
+        self.next_at = self.next_at.into_iter().chain(at).min();
     }
 
     /// Books the agents that a write plans for a reservation.
@@ -259,41 +258,46 @@ impl ReservationReconciler {
         &mut self,
         cluster: &ReconcileContext<'_>,
         result: &mut ReconcileResult,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.has_advance = false;
         let all = cluster.cache.reservations.iter();
         for reservation in
-            all.filter(|reservation| reservation.starts_ms.is_some() && !reservation.meta.deleting)
+            all.filter(|reservation| reservation.starts_at.is_some() && !reservation.meta.deleting)
         {
             self.has_advance |=
-                reservation.starts_ms > Some(now_ms) || !reservation.status.planned.is_empty();
-            let lead_ms = reservation
-                .starts_ms
-                .map(|ms| ms.saturating_sub(BOOKING_LEAD_MS));
+                reservation.starts_at > Some(now) || !reservation.status.planned.is_empty();
+            let lead = reservation
+                .starts_at
+                .map(|start| start.saturating_sub(BOOKING_LEAD));
             let times = [
-                reservation.starts_ms,
-                lead_ms,
-                advance::growth_ms(cluster.cache, reservation),
+                reservation.starts_at,
+                lead,
+                advance::growth_at(cluster.cache, reservation),
             ];
-            self.wake_by(times.into_iter().flatten().filter(|ms| *ms > now_ms).min());
+            self.wake_by(times.into_iter().flatten().filter(|at| *at > now).min());
             let outputs = (&mut self.evictions, &mut *result);
-            let due_ms =
-                advance::eviction::clear_planned_agents(cluster, reservation, outputs, now_ms);
-            self.wake_by(due_ms);
+            let due_at =
+                advance::eviction::clear_planned_agents(cluster, reservation, outputs, now);
+            self.wake_by(due_at);
         }
     }
 
     /// Returns the earliest time of the next reconcile pass if this second's limit on passes is
     /// reached, and `None` otherwise.
-    fn throttled_until_ms(&mut self, waiting: bool, agents: usize, now_ms: u64) -> Option<u64> {
-        let second = now_ms / 1_000;
+    fn throttled_until(
+        &mut self,
+        waiting: bool,
+        agents: usize,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
+        let second = now.whole_second();
         if self.passes.0 != second {
             self.passes = (second, 0);
         }
         self.passes.1 += usize::from(waiting);
         let max = (AGENT_CHECKS_MAX / agents.max(1)).clamp(1, PASSES_MAX);
-        (self.passes.1 > max).then_some((second + 1) * 1_000)
+        (self.passes.1 > max).then_some(second + Span::from_secs(1))
     }
 
     /// Evicts the tasks that run on an exclusively reserved agent but are outside the reservation's
@@ -302,7 +306,7 @@ impl ReservationReconciler {
         &mut self,
         cache: &ObjectCache,
         result: &mut ReconcileResult,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let mut budgets: Option<DisruptionBudgets> = None;
         let mut is_blocked = false;
@@ -340,13 +344,13 @@ impl ReservationReconciler {
                     &together,
                     EvictionCause::Moved,
                     &reason,
-                    now_ms,
+                    now,
                     result,
                 );
             }
         }
         if is_blocked {
-            self.wake_by(Some(now_ms.saturating_add(RETRY_MS)));
+            self.wake_by(Some(now.saturating_add(RETRY_DELAY)));
         }
     }
 }
@@ -357,7 +361,7 @@ fn reconcile_all<'a>(
     cluster: &ReconcileContext<'a>,
     scope: &PassScope,
     result: &mut ReconcileResult,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<(&'a Arc<CachedReservation>, ReservationStatus)> {
     let reservations = cluster.cache.reservations.iter();
     let mut all = Vec::from_iter(reservations.filter(|reservation| scope.includes(reservation)));
@@ -366,9 +370,9 @@ fn reconcile_all<'a>(
     let excessive = all
         .iter()
         .copied()
-        .filter(|reservation| choice::holds_too_much(cluster, reservation, now_ms));
+        .filter(|reservation| choice::holds_too_much(cluster, reservation, now));
     if let Some(reservation) = excessive.max_by_key(|reservation| reservation.meta.version) {
-        let status = choice::compute_status(cluster, reservation, now_ms);
+        let status = choice::compute_status(cluster, reservation, now);
         if status.agents != reservation.status.agents
             || status.planned != reservation.status.planned
         {
@@ -379,14 +383,14 @@ fn reconcile_all<'a>(
     }
     all.retain(|reservation| !reservation.meta.deleting);
     // Of those with a start, the older gets its agents first.
-    all.sort_by_key(|reservation| reservation.starts_ms.map(|_| reservation.meta.created_ms));
+    all.sort_by_key(|reservation| reservation.starts_at.map(|_| reservation.meta.created_at));
     for reservation in all {
-        if let Some((write, record)) = expiry::delete_if_expired(reservation, now_ms) {
+        if let Some((write, record)) = expiry::delete_if_expired(reservation, now) {
             result.writes.push(write);
             result.records.push(record);
             continue;
         }
-        let status = choice::compute_status(cluster, reservation, now_ms);
+        let status = choice::compute_status(cluster, reservation, now);
         if status == reservation.status {
             continue;
         }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 use serde_json::{Value, json};
 
@@ -11,20 +12,21 @@ use crate::effect::WriteOutcome;
 use crate::ledger::{ChargeOwner, ResourceSource, split_by_source};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// The delay before a write that failed is tried again.
-const RETRY_MS: u64 = 200;
+const RETRY_DELAY: Span = Span::from_ms(200);
 
 /// The delay before offers are rescinded for the same task again. What they held may turn out to be
 /// guaranteed to their pool.
-const RESCIND_BACKOFF_MS: u64 = 10_000;
+const RESCIND_BACKOFF: Span = Span::from_secs(10);
 
 /// Reconciles the tasks of Pods whose requests differ from what they are charged.
 #[derive(Debug, Default)]
 pub(super) struct ResizeReconciler {
     /// The tasks, each with the time from which offers may be rescinded for it.
-    resizing: BTreeMap<ObjectKey, u64>,
+    resizing: BTreeMap<ObjectKey, UnixMillis>,
     in_flight: BTreeMap<ObjectKey, AssumedResize>,
 }
 
@@ -40,7 +42,7 @@ struct AssumedResize {
     /// The offers that are being rescinded for it. If there are any, the write has not been sent,
     /// and the resize is decided again once none of them can be accepted.
     offers: Vec<ObjectKey>,
-    retry_ms: Option<u64>,
+    retry: Option<UnixMillis>,
 }
 
 fn is_resizing(task: &CachedTask) -> bool {
@@ -60,7 +62,7 @@ fn wanted_charge(task: &CachedTask) -> Resources {
 }
 
 impl Reconciler for ResizeReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Task(delta) = change
             && let Some(task) = delta.new.as_ref().filter(|task| is_resizing(task))
         {
@@ -68,7 +70,7 @@ impl Reconciler for ResizeReconciler {
         }
     }
 
-    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let cache = cluster.cache;
         let mut result = ReconcileResult::default();
         // Any newer version of the task either has the write, or makes it fail.
@@ -92,17 +94,17 @@ impl Reconciler for ResizeReconciler {
         });
         self.resizing
             .retain(|key, _| cache.tasks.get(key).is_some_and(|task| is_resizing(task)));
-        for (key, rescind_ms) in &mut self.resizing {
+        for (key, rescind_at) in &mut self.resizing {
             let Some(task) = cache.tasks.get(key) else {
                 continue;
             };
             let is_due = match self.in_flight.get_mut(&task.key) {
-                Some(assumed) => assumed.retry_ms.take_if(|at_ms| *at_ms <= now_ms).is_some(),
-                None => assume(&mut cluster, task, *rescind_ms <= now_ms).is_some_and(|assumed| {
+                Some(assumed) => assumed.retry.take_if(|at| *at <= now).is_some(),
+                None => assume(&mut cluster, task, *rescind_at <= now).is_some_and(|assumed| {
                     let is_due = assumed.offers.is_empty();
                     if !is_due {
                         result.rescinded.extend_from_slice(&assumed.offers);
-                        *rescind_ms = now_ms + RESCIND_BACKOFF_MS;
+                        *rescind_at = now + RESCIND_BACKOFF;
                     }
                     self.in_flight.insert(task.key.clone(), assumed);
                     is_due
@@ -110,19 +112,19 @@ impl Reconciler for ResizeReconciler {
             };
             result.writes.extend(is_due.then(|| charge_write(task)));
         }
-        result.wake_ms = self
+        result.wake_at = self
             .in_flight
             .values()
-            .filter_map(|assumed| assumed.retry_ms)
+            .filter_map(|assumed| assumed.retry)
             .min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         if outcome.is_err()
             && let Some(assumed) = self.in_flight.get_mut(&about.key)
         {
-            assumed.retry_ms = Some(now_ms + RETRY_MS);
+            assumed.retry = Some(now + RETRY_DELAY);
         }
     }
 }
@@ -141,13 +143,13 @@ fn assume(
     let free = cluster.ledger.free().saturating_add(&offered);
     let account = cluster.ledger.account(&agent);
     // A reservation was confirmed beside the task's present size, unless it can evict the task.
-    let leaves_ms = task
-        .deadline_ms()
-        .map(|ms| ms.saturating_add(task.stop_ms()));
+    let leaves_at = task
+        .deadline()
+        .map(|deadline| deadline.saturating_add(task.stop_duration()));
     let unbooked = account
         .free(&None)
         .saturating_add(&offered)
-        .saturating_sub(&account.booked(leaves_ms));
+        .saturating_sub(&account.booked(leaves_at));
     let fits = (source.is_some() || task.is_backfill() || unbooked.contains(&growth))
         && cluster.shares.within_limits(pool, &growth).is_ok()
         && cluster
@@ -166,7 +168,7 @@ fn assume(
         growth,
         version: task.meta.version,
         offers,
-        retry_ms: None,
+        retry: None,
     })
 }
 

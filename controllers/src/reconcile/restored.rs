@@ -3,14 +3,16 @@
 //! No task is placed until every agent has sent its inventory, or `--agent-timeout` expires.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::duration::Span;
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::AgentPhase;
-use manifests::kinds::recovery::{HoldScope, RestoreProgress, unix_ms};
+use manifests::kinds::recovery::{HoldScope, RestoreProgress};
 use manifests::wire::HeartbeatAges;
 
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::recovery::silent_after_ms;
+use crate::recovery::silent_after;
+use crate::time::{PausedDeadlines, UnixMillis};
 use crate::txn;
 
 /// Maximum agents named in an explanation.
@@ -19,11 +21,11 @@ const EXAMPLES_MAX: usize = 3;
 /// Advances `cache.recovery.restore`, which the server has set before the controllers started.
 #[derive(Debug, Default)]
 pub(crate) struct RestoreGate {
-    timeout_ms: u64,
+    timeout: Span,
     has_heartbeat: bool,
     is_closed: bool,
     /// When placement resumes if nothing changes. `None` until an agent has reached the cluster.
-    until_ms: Option<u64>,
+    until: Option<UnixMillis>,
     /// The agents that placement waits for.
     awaited: Vec<ObjectName>,
 }
@@ -31,9 +33,9 @@ pub(crate) struct RestoreGate {
 impl RestoreGate {
     /// Creates a gate that waits for at most the agent timeout.
     #[must_use]
-    pub(crate) fn new(timeout_ms: u64) -> Self {
+    pub(crate) fn new(timeout: Span) -> Self {
         Self {
-            timeout_ms,
+            timeout,
             ..Self::default()
         }
     }
@@ -44,7 +46,7 @@ impl RestoreGate {
 
     /// Updates the set of agents that placement waits for. The cache must already have listed every
     /// kind.
-    pub(crate) fn update(&mut self, cache: &mut ObjectCache, now_ms: u64) {
+    pub(crate) fn update(&mut self, cache: &mut ObjectCache, now: UnixMillis) {
         let recovery = &cache.recovery;
         let Some(mut restore) = recovery
             .restore
@@ -53,7 +55,7 @@ impl RestoreGate {
         else {
             return;
         };
-        let now = MicroTime(txn::timestamp(now_ms));
+        let timestamp = MicroTime(txn::timestamp(now));
         let unreported = cache
             .agents
             .iter()
@@ -62,19 +64,18 @@ impl RestoreGate {
         self.awaited = awaited.map(|agent| agent.name.clone()).collect();
         // The servers may run for long before the agents can reach them.
         if self.has_heartbeat || self.awaited.is_empty() {
-            restore.first_heartbeat_at.get_or_insert(now.clone());
+            restore.first_heartbeat_at.get_or_insert(timestamp.clone());
         }
         // Agents that the snapshot does not know get the time to register.
-        let wait_ms = if self.awaited.is_empty() {
-            silent_after_ms(self.timeout_ms)
+        let wait = if self.awaited.is_empty() {
+            silent_after(self.timeout)
         } else {
-            self.timeout_ms
+            self.timeout
         };
-        let since_ms = restore.first_heartbeat_at.as_ref().map(unix_ms);
-        self.until_ms =
-            since_ms.map(|ms| recovery.after_outages_ms(HoldScope::Heartbeats, ms, wait_ms));
-        self.is_closed = self.until_ms.take_if(|ms| *ms <= now_ms).is_none();
-        restore.resumed_at = (!self.is_closed).then_some(now);
+        let since = restore.first_heartbeat_at.as_ref().map(UnixMillis::from);
+        self.until = since.map(|since| recovery.after_outages(HoldScope::Heartbeats, since, wait));
+        self.is_closed = self.until.take_if(|until| *until <= now).is_none();
+        restore.resumed_at = (!self.is_closed).then_some(timestamp);
         cache.recovery.restore = Some(restore);
     }
 
@@ -85,8 +86,8 @@ impl RestoreGate {
 
     /// Returns when placement resumes, if it is suspended and that time is known.
     #[must_use]
-    pub(crate) const fn until_ms(&self) -> Option<u64> {
-        self.until_ms
+    pub(crate) const fn until(&self) -> Option<UnixMillis> {
+        self.until
     }
 
     /// Returns why placement is suspended, or `None` if it is not.
@@ -110,8 +111,8 @@ impl RestoreGate {
             examples.join(", ")
         };
         let until = self
-            .until_ms
-            .map(|ms| format!(", until {}", txn::format_time(ms)));
+            .until
+            .map(|until| format!(", until {}", txn::format_time(until)));
         let detail = format!(
             "the cluster was restored, and it may already be running on {names}{more}: no report \
              of the runs there yet"
@@ -136,7 +137,7 @@ fn may_report(agent: &CachedAgent, restore: &RestoreProgress) -> bool {
     match agent.phase {
         AgentPhase::Ready => true,
         AgentPhase::Registering => agent.boot_id.is_some(),
-        AgentPhase::Unreachable => agent.since_ms > unix_ms(&restore.at),
+        AgentPhase::Unreachable => agent.since > UnixMillis::from(&restore.at),
     }
 }
 
@@ -161,7 +162,7 @@ mod tests {
             });
             cache.apply(
                 WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
-                0,
+                UnixMillis::EPOCH,
             );
         }
         cache.recovery.cluster = Some("2".to_owned());
@@ -176,7 +177,7 @@ mod tests {
     fn heard_gate() -> RestoreGate {
         RestoreGate {
             has_heartbeat: true,
-            ..RestoreGate::new(75_000)
+            ..RestoreGate::new(Span::from_secs(75))
         }
     }
 
@@ -194,16 +195,20 @@ mod tests {
         ];
         for (agents, until_ms) in table {
             let mut gate = heard_gate();
-            gate.update(&mut cache(agents), 0);
-            assert_eq!(gate.until_ms(), Some(until_ms), "{agents:?}");
+            gate.update(&mut cache(agents), UnixMillis::EPOCH);
+            assert_eq!(
+                gate.until(),
+                Some(UnixMillis::from_ms(until_ms)),
+                "{agents:?}"
+            );
         }
     }
 
     #[test]
     fn gate_times_out_and_never_suspends_again() {
         let mut cache = cache(&[(AgentPhase::Ready, Some("1"))]);
-        let mut unheard = RestoreGate::new(75_000);
-        unheard.update(&mut cache, 0);
+        let mut unheard = RestoreGate::new(Span::from_secs(75));
+        unheard.update(&mut cache, UnixMillis::EPOCH);
         let reason = unheard.obstacle().unwrap();
         assert!(reason.summary.contains("n0"), "{reason:?}");
         // Each step has a new leader.
@@ -214,7 +219,7 @@ mod tests {
             (176_000, false),
         ] {
             let mut gate = heard_gate();
-            gate.update(&mut cache, now_ms);
+            gate.update(&mut cache, UnixMillis::from_ms(now_ms));
             assert_eq!(gate.is_closed(), is_closed, "{now_ms}");
             assert_eq!(cache.recovery.awaits_inventories(), is_closed);
         }

@@ -8,24 +8,25 @@ use manifests::duration::Span;
 use manifests::kinds::Ability;
 use serde_json::json;
 
-use super::reservations::displaced_start_ms;
+use super::reservations::displaced_start;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::EventRecord;
 use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The interval at which a conflict is checked again, and a write that has not shown is repeated.
-const RETRY_MS: u64 = 5_000;
+const RETRY_DELAY: Span = Span::from_secs(5);
 
 /// Reconciles the running tasks that request a longer limit than they have.
 #[derive(Debug, Default)]
 pub(super) struct RunExtensionReconciler {
     marked: BTreeSet<ObjectKey>,
-    /// The tasks to decide again at `retry_ms`.
+    /// The tasks to decide again at `retry`.
     postponed: BTreeSet<ObjectKey>,
-    retry_ms: Option<u64>,
+    retry: Option<UnixMillis>,
     /// The last refusal that was reported for each task, with the limit that it requested.
     refused: BTreeMap<ObjectKey, (Span, ExtensionConflict)>,
     /// The Events of the extensions that the cache has shown.
@@ -44,7 +45,7 @@ enum ExtensionConflict {
     #[error("its agent's capacity is held for a task that waits")]
     Hold,
     #[error("a reservation needs its capacity at {}", txn::format_time(*.0))]
-    Booking(u64),
+    Booking(UnixMillis),
 }
 
 impl ExtensionConflict {
@@ -66,7 +67,7 @@ struct RunExtension<'a> {
 }
 
 impl Reconciler for RunExtensionReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Pool(delta) = change
             && let Some(old) = &delta.old
             && let Some(new) = &delta.new
@@ -82,7 +83,7 @@ impl Reconciler for RunExtensionReconciler {
         if before.is_some() || RunExtension::of(task).is_some() {
             self.marked.insert(task.key.clone());
         }
-        if let Some((before, limit)) = before.zip(task.max_run_ms.map(Span::from_ms))
+        if let Some((before, limit)) = before.zip(task.max_run_time)
             && task.is_active()
             && before.current < limit
         {
@@ -92,10 +93,10 @@ impl Reconciler for RunExtensionReconciler {
         }
     }
 
-    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         result.records.append(&mut self.extended);
-        if self.retry_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+        if self.retry.take_if(|at| *at <= now).is_some() {
             self.marked.append(&mut self.postponed);
         }
         for key in mem::take(&mut self.marked) {
@@ -105,7 +106,7 @@ impl Reconciler for RunExtensionReconciler {
                 self.refused.remove(&key);
                 continue;
             };
-            let decision = extension.decide(&mut cluster, now_ms);
+            let decision = extension.decide(&mut cluster, now);
             match decision {
                 Ok(limit) => {
                     let status = json!({ "process": { "maxRunTime": limit } });
@@ -117,10 +118,10 @@ impl Reconciler for RunExtensionReconciler {
             }
             if decision.err().is_none_or(ExtensionConflict::is_temporary) {
                 self.postponed.insert(key);
-                self.retry_ms.get_or_insert(now_ms + RETRY_MS);
+                self.retry.get_or_insert(now + RETRY_DELAY);
             }
         }
-        result.wake_ms = self.retry_ms;
+        result.wake_at = self.retry;
         result
     }
 }
@@ -158,19 +159,19 @@ impl<'a> RunExtension<'a> {
             task,
             wanted,
             agent: task.agent.as_ref()?,
-            current: Span::from_ms(task.max_run_ms?),
+            current: task.max_run_time?,
         })
     }
 
-    fn deadline_ms(&self, limit: Span) -> u64 {
-        self.task.started_ms.saturating_add(limit.ms())
+    fn deadline(&self, limit: Span) -> UnixMillis {
+        self.task.started_at.saturating_add(limit)
     }
 
     /// Returns the new limit of the run, which the ledger then assumes.
     fn decide(
         &self,
         cluster: &mut ReconcileContext<'_>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Result<Span, ExtensionConflict> {
         let cache = cluster.cache;
         let max = cache
@@ -180,31 +181,31 @@ impl<'a> RunExtension<'a> {
         if limit <= self.current {
             return Err(ExtensionConflict::PoolMaximum(limit));
         }
-        if self.deadline_ms(self.current) <= now_ms {
+        if self.deadline(self.current) <= now {
             return Err(ExtensionConflict::TooLate);
         }
         let agent = cache.agents.get(self.agent);
         let agent = agent.filter(|agent| agent.abilities.contains(Ability::RunTimeExtension));
         let agent = agent.ok_or(ExtensionConflict::OldAgent)?;
-        let deadline_ms = self.deadline_ms(limit);
+        let deadline = self.deadline(limit);
         // Holds concern unreserved capacity, and do not wait for a task that is evicted at any time.
         let is_awaited = !self.task.is_reserved() && !self.task.is_revocable();
-        if is_awaited && self.delays_hold(cluster, deadline_ms) {
+        if is_awaited && self.delays_hold(cluster, deadline) {
             return Err(ExtensionConflict::Hold);
         }
-        let before_ms = cluster.ledger.deadline_ms(self.task).unwrap_or(deadline_ms);
-        cluster.ledger.assume_extension(self.task, deadline_ms);
-        let Some(start_ms) = displaced_start_ms(cluster, agent, self.task, now_ms) else {
+        let before = cluster.ledger.deadline(self.task).unwrap_or(deadline);
+        cluster.ledger.assume_extension(self.task, deadline);
+        let Some(start) = displaced_start(cluster, agent, self.task, now) else {
             return Ok(limit);
         };
-        cluster.ledger.assume_extension(self.task, before_ms);
-        Err(ExtensionConflict::Booking(start_ms))
+        cluster.ledger.assume_extension(self.task, before);
+        Err(ExtensionConflict::Booking(start))
     }
 
     /// Whether a waiting task may need the agent before the new deadline.
-    fn delays_hold(&self, cluster: &ReconcileContext<'_>, deadline_ms: u64) -> bool {
+    fn delays_hold(&self, cluster: &ReconcileContext<'_>, deadline: UnixMillis) -> bool {
         let holds = cluster.ledger.account(self.agent).soft_holds().iter();
         let mut starved = holds.filter(|hold| matches!(hold.owner, SoftHoldOwner::Starved(_)));
-        starved.any(|hold| hold.backfill_until_ms.is_none_or(|ms| ms < deadline_ms))
+        starved.any(|hold| hold.backfill_until.is_none_or(|until| until < deadline))
     }
 }

@@ -16,6 +16,7 @@
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
 use serde_json::{Value, json};
@@ -26,12 +27,13 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{AGENT_FINALIZER, CachedAgent, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Grace period for a task status that an agent reports while it is marked Unreachable. A returning
 /// agent may report its tasks before its heartbeat is observed. The reported status is kept unless
 /// the agent is still unreachable after this period, which spans several heartbeats.
-const RETURN_GRACE_MS: u64 = 20_000;
+const RETURN_GRACE: Span = Span::from_secs(20);
 
 /// Reconciles tasks whose agent is unreachable or deleted.
 #[derive(Debug)]
@@ -45,13 +47,13 @@ impl Default for StrandedTaskReconciler {
     fn default() -> Self {
         Self {
             work_queue: WorkQueue::default(),
-            reported: WorkQueue::with_retry_delay(RETURN_GRACE_MS),
+            reported: WorkQueue::with_retry_delay(RETURN_GRACE),
         }
     }
 }
 
 impl Reconciler for StrandedTaskReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         if let CacheChange::Agent(delta) = change {
             let lost = |agent: &CachedAgent| agent.phase == AgentPhase::Unreachable;
             // A returning agent may register before its heartbeat is observed. Its tasks were
@@ -86,11 +88,11 @@ impl Reconciler for StrandedTaskReconciler {
                 // The task was already marked when its agent became unreachable, so this change is
                 // a report from the agent.
                 TaskAgentState::Unreachable(_) if delta.old.as_ref().is_some_and(was_there) => {
-                    self.reported.postpone(task.key.clone(), now_ms);
+                    self.reported.postpone(task.key.clone(), now);
                 }
                 // An adopted task may reach the cache before its Agent, which is newer than the snapshot.
                 TaskAgentState::Gone if cache.recovery.restore.is_some() => {
-                    self.reported.postpone(task.key.clone(), now_ms);
+                    self.reported.postpone(task.key.clone(), now);
                 }
                 // The agent may only be missing because the cache has not listed it yet.
                 // `reconcile` looks it up again.
@@ -112,16 +114,16 @@ impl Reconciler for StrandedTaskReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.reported.take_due(now_ms) {
+        for key in self.reported.take_due(now) {
             self.work_queue.mark(key);
         }
-        for key in self.work_queue.take_due(now_ms) {
+        for key in self.work_queue.take_due(now) {
             let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
-            if let Some(write) = task_write(cluster.cache, task, now_ms) {
+            if let Some(write) = task_write(cluster.cache, task, now) {
                 result
                     .records
                     .extend(deletion_warnings(cluster.cache, task));
@@ -129,14 +131,14 @@ impl Reconciler for StrandedTaskReconciler {
                 self.work_queue.write_started(key);
             }
         }
-        let times = [self.work_queue.next_ms(), self.reported.next_ms()];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.work_queue.next_wake(), self.reported.next_wake()];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         self.work_queue
-            .write_completed(&about.key, outcome.is_ok(), now_ms);
+            .write_completed(&about.key, outcome.is_ok(), now);
     }
 }
 
@@ -166,7 +168,11 @@ fn awaits_agent_finalizer(task: &CachedTask) -> bool {
     task.meta.deleting && task.meta.finalizers.iter().any(|f| f == AGENT_FINALIZER)
 }
 
-fn task_write(cache: &ObjectCache, task: &Arc<CachedTask>, now_ms: u64) -> Option<ReconcileWrite> {
+fn task_write(
+    cache: &ObjectCache,
+    task: &Arc<CachedTask>,
+    now: UnixMillis,
+) -> Option<ReconcileWrite> {
     if !task.is_active() {
         return None;
     }
@@ -181,7 +187,7 @@ fn task_write(cache: &ObjectCache, task: &Arc<CachedTask>, now_ms: u64) -> Optio
             });
         }
         TaskAgentState::Unreachable(agent) => unreachable_status(cache, agent, task)?,
-        TaskAgentState::Gone => gone_status(task.agent.as_deref().unwrap_or_default(), now_ms),
+        TaskAgentState::Gone => gone_status(task.agent.as_deref().unwrap_or_default(), now),
     };
     Some(ReconcileWrite::status_if_unchanged(&**task, &status))
 }
@@ -212,7 +218,7 @@ fn unreachable_status(
 
 /// Returns the final status for a task whose agent an operator deleted. It does not count as
 /// success.
-fn gone_status(agent: &str, now_ms: u64) -> Value {
+fn gone_status(agent: &str, now: UnixMillis) -> Value {
     const REASON: &str = "AgentRemoved";
     let state = TaskState::GoneByOperator;
     let message = format!("agent {agent} was removed by an operator, or with its host");
@@ -221,8 +227,8 @@ fn gone_status(agent: &str, now_ms: u64) -> Value {
         "source": "Controller",
         "reason": REASON,
         "message": message,
-        "finishedAt": txn::format_micro_time(now_ms),
-        "conditions": terminal_conditions(state, Some(REASON), Some(&message), Some(&txn::condition_time(now_ms))),
+        "finishedAt": txn::format_micro_time(now),
+        "conditions": terminal_conditions(state, Some(REASON), Some(&message), Some(&txn::condition_time(now))),
     })
 }
 

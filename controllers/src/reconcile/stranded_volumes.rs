@@ -9,6 +9,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::WriteOutcome;
 use crate::model::{CachedVolume, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Reconciles the Volumes that no agent reports.
@@ -18,7 +19,7 @@ pub(super) struct StrandedVolumeReconciler {
 }
 
 impl Reconciler for StrandedVolumeReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         if let CacheChange::Agent(delta) = change {
             let [old, new] = [&delta.old, &delta.new].map(|agent| Some(agent.as_ref()?.phase));
             if old != new && matches!(new, None | Some(AgentPhase::Unreachable)) {
@@ -28,36 +29,39 @@ impl Reconciler for StrandedVolumeReconciler {
             }
         } else if let CacheChange::Volume(delta) = change
             && let Some(volume) = &delta.new
-            && changed_status(cache, volume, now_ms).is_some()
+            && changed_status(cache, volume, now).is_some()
         {
             // The report of a returning agent may arrive before its Agent or its heartbeat.
-            self.queue.postpone(volume.key.clone(), now_ms);
+            self.queue.postpone(volume.key.clone(), now);
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.queue.take_due(now_ms) {
+        for key in self.queue.take_due(now) {
             if let Some(volume) = cluster.cache.volumes.get(&key)
-                && let Some(status) = changed_status(cluster.cache, volume, now_ms)
+                && let Some(status) = changed_status(cluster.cache, volume, now)
             {
                 let write = ReconcileWrite::status_if_unchanged(&**volume, &status);
                 result.writes.push(write);
                 self.queue.write_started(key);
             }
         }
-        result.wake_ms = self.queue.next_ms();
+        result.wake_at = self.queue.next_wake();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        self.queue
-            .write_completed(&about.key, outcome.is_ok(), now_ms);
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
+        self.queue.write_completed(&about.key, outcome.is_ok(), now);
     }
 }
 
 /// Returns the status of a Volume that its agent cannot report, unless it has that already.
-fn changed_status(cache: &ObjectCache, volume: &CachedVolume, now_ms: u64) -> Option<VolumeStatus> {
+fn changed_status(
+    cache: &ObjectCache,
+    volume: &CachedVolume,
+    now: UnixMillis,
+) -> Option<VolumeStatus> {
     let spec = &volume.object.spec;
     let before = volume.object.status.as_ref()?;
     let is_pending = before.phase == VolumePhase::Pending;
@@ -86,7 +90,7 @@ fn changed_status(cache: &ObjectCache, volume: &CachedVolume, now_ms: u64) -> Op
         status: "False".to_owned(),
         reason: Some(reason.to_owned()),
         message: status.message.clone(),
-        last_transition_time: Some(txn::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now)),
     };
     condition::set(&mut status.conditions, ready);
     (status != *before).then_some(status)
@@ -94,6 +98,7 @@ fn changed_status(cache: &ObjectCache, volume: &CachedVolume, now_ms: u64) -> Op
 
 #[cfg(test)]
 mod tests {
+    use manifests::duration::Span;
     use serde_json::json;
 
     use super::*;
@@ -112,7 +117,7 @@ mod tests {
             let spec = json!({"agent": agent, "pool": "p", "size": "1Mi"});
             let mut writes_for = |status| {
                 fixture.observe("volumes", "v", json!({"spec": spec, "status": status}));
-                fixture.now_ms += 1_000;
+                fixture.now += Span::from_secs(1);
                 fixture.writes()
             };
             let status =

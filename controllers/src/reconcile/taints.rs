@@ -2,11 +2,13 @@
 //! immediately. A task whose toleration has `tolerationSeconds` is evicted after that many seconds.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 use manifests::selector::toleration_seconds;
 
 use crate::model::CachedTask;
 use crate::object_cache::ObjectCache;
+use crate::time::{PausedDeadlines, UnixMillis};
 
 /// The taint effect that evicts running tasks.
 pub(super) const NO_EXECUTE: &str = "NoExecute";
@@ -18,33 +20,33 @@ pub(super) fn evicts(taint: &Taint) -> bool {
 
 /// Returns the earliest time at which a taint evicts the task, and that taint. Returns `None` if
 /// the task, its framework or its pool tolerates all the taints indefinitely, or their deadlines are
-/// held. A taint without a time counts from `default_since_ms`.
+/// held. A taint without a time counts from `default_since`.
 pub(super) fn first_eviction<'a>(
     cache: &ObjectCache,
     task: &CachedTask,
     taints: &'a [Taint],
     scope: HoldScope,
-    default_since_ms: u64,
-) -> Option<(u64, &'a Taint)> {
+    default_since: UnixMillis,
+) -> Option<(UnixMillis, &'a Taint)> {
     let stopping = taints.iter().filter(|taint| evicts(taint));
     let due = stopping.filter_map(|taint| {
         let since = taint.time_added.as_ref();
-        let since_ms = since.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());
-        let tolerated_ms = toleration_ms(&cache.tolerations_of(task), taint)?;
-        let since_ms = since_ms.unwrap_or(default_since_ms);
-        let at_ms = match tolerated_ms {
+        let since = since.and_then(|time| UnixMillis::checked_from_timestamp(time.0));
+        let tolerated = toleration(&cache.tolerations_of(task), taint)?;
+        let since = since.unwrap_or(default_since);
+        let at = match tolerated {
             // Somebody wants the task off a reachable agent now.
-            0 if scope == HoldScope::Cluster => since_ms,
-            _ => cache.recovery.deadline_ms(scope, since_ms, tolerated_ms)?,
+            Span::ZERO if scope == HoldScope::Cluster => since,
+            _ => cache.recovery.deadline(scope, since, tolerated)?,
         };
-        Some((at_ms, taint))
+        Some((at, taint))
     });
-    due.min_by_key(|(at_ms, _)| *at_ms)
+    due.min_by_key(|(at, _)| *at)
 }
 
 /// Returns how long the taint is tolerated. `None` means forever.
-fn toleration_ms(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
-    Some(toleration_seconds(tolerations, taint)?.saturating_mul(1_000))
+fn toleration(tolerations: &[Toleration], taint: &Taint) -> Option<Span> {
+    toleration_seconds(tolerations, taint).map(Span::from_secs)
 }
 
 #[cfg(test)]
@@ -57,7 +59,7 @@ mod tests {
     fn a_taint_is_tolerated_as_in_kubernetes() {
         let taint = json!({ "key": "gpu", "value": "old", "effect": NO_EXECUTE });
         let taint: Taint = serde_json::from_value(taint).unwrap();
-        for (tolerations, timeout_ms_expected) in [
+        for (tolerations, expected_ms) in [
             (json!([]), Some(0)),
             (json!([{ "operator": "Exists" }]), None),
             (json!([{ "key": "gpu", "operator": "Exists" }]), None),
@@ -78,8 +80,8 @@ mod tests {
         ] {
             let read: Vec<Toleration> = serde_json::from_value(tolerations.clone()).unwrap();
             assert_eq!(
-                toleration_ms(&read, &taint),
-                timeout_ms_expected,
+                toleration(&read, &taint),
+                expected_ms.map(Span::from_ms),
                 "{tolerations}"
             );
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::dependency::WorkKind;
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 use manifests::lifecycle::TaskState;
 
@@ -13,13 +14,14 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::WriteOutcome;
 use crate::model::{CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The shortest lifetime. Whoever has just started a short task needs a moment to read its result and log.
-const TTL_MIN_MS: u64 = 5_000;
+const TTL_MIN: Span = Span::from_secs(5);
 
 /// How often an expired task that is still needed is checked again.
-const RECHECK_INTERVAL_MS: u64 = 5_000;
+const RECHECK_INTERVAL: Span = Span::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct TaskExpiryReconciler {
@@ -38,10 +40,10 @@ pub(super) struct TaskExpiryReconciler {
 struct WorkReferences(BTreeMap<WorkKey, isize>);
 
 impl Reconciler for TaskExpiryReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Framework(delta) = change
             && let Some(new) = &delta.new
-            && delta.old.as_ref().and_then(|old| old.task_ttl_ms) != new.task_ttl_ms
+            && delta.old.as_ref().and_then(|old| old.task_ttl) != new.task_ttl
         {
             self.changed_frameworks.insert(new.key.clone());
         }
@@ -59,11 +61,11 @@ impl Reconciler for TaskExpiryReconciler {
             self.timers.set(&task.key, None);
         }
         if let Some(Work::Task(task)) = new {
-            self.timers.set(&task.key, expiry_ms(cache, task));
+            self.timers.set(&task.key, expiry(cache, task));
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let cache = cluster.cache;
         let changed = std::mem::take(&mut self.changed_frameworks);
         if !changed.is_empty() {
@@ -72,23 +74,23 @@ impl Reconciler for TaskExpiryReconciler {
                 .iter()
                 .filter(|task| changed.contains(&task.framework))
             {
-                self.timers.set(&task.key, expiry_ms(cache, task));
+                self.timers.set(&task.key, expiry(cache, task));
             }
         }
-        while let Some(key) = self.timers.pop_expired(now_ms) {
+        while let Some(key) = self.timers.pop_expired(now) {
             self.work_queue.mark(key);
         }
 
         let mut result = ReconcileResult::default();
-        for key in self.work_queue.take_due(now_ms) {
+        for key in self.work_queue.take_due(now) {
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
-            if expiry_ms(cache, task).is_none_or(|at_ms| now_ms < at_ms) {
+            if expiry(cache, task).is_none_or(|at| now < at) {
                 continue;
             }
             if self.is_needed(cache, task) {
-                self.timers.set(&key, Some(now_ms + RECHECK_INTERVAL_MS));
+                self.timers.set(&key, Some(now + RECHECK_INTERVAL));
                 continue;
             }
             // With the version as a precondition, a rerun or a longer lifetime wins.
@@ -99,14 +101,14 @@ impl Reconciler for TaskExpiryReconciler {
             });
             self.work_queue.write_started(key);
         }
-        let times = [self.timers.next_ms(), self.work_queue.next_ms()];
-        result.wake_ms = times.into_iter().flatten().min();
+        let times = [self.timers.next_wake(), self.work_queue.next_wake()];
+        result.wake_at = times.into_iter().flatten().min();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         self.work_queue
-            .write_completed(&about.key, outcome.is_ok(), now_ms);
+            .write_completed(&about.key, outcome.is_ok(), now);
     }
 }
 
@@ -171,12 +173,12 @@ impl WorkReferences {
 }
 
 /// Returns when the task expires, if it has ended permanently and has a lifetime.
-fn expiry_ms(cache: &ObjectCache, task: &CachedTask) -> Option<u64> {
+fn expiry(cache: &ObjectCache, task: &CachedTask) -> Option<UnixMillis> {
     // A Pod follows Kubernetes' rules, whichever framework runs it.
     if task.final_state().is_none() || task.meta.deleting || task.pod.is_some() {
         return None;
     }
-    let default_ms = || cache.frameworks.get(&task.framework)?.task_ttl_ms;
-    let ttl_ms = task.ttl_ms.or_else(default_ms)?;
-    Some(task.ended_ms.saturating_add(ttl_ms.max(TTL_MIN_MS)))
+    let default = || cache.frameworks.get(&task.framework)?.task_ttl;
+    let ttl = task.ttl.or_else(default)?;
+    Some(task.ended_at.saturating_add(ttl.max(TTL_MIN)))
 }

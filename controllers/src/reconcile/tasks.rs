@@ -13,6 +13,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::WriteOutcome;
 use crate::model::{ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::time::UnixMillis;
 
 /// Reconciles tasks that are terminated, killed, terminating, or in an overlong backoff.
 #[derive(Debug, Default)]
@@ -21,40 +22,40 @@ pub(super) struct TaskReconciler {
 }
 
 impl Reconciler for TaskReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Task(delta) = change
             && let Some(task) = &delta.new
             && (task.state.is_terminal()
                 || task.killed
                 || task.meta.deleting
-                || task.capped_backoff_end_ms.is_some())
+                || task.capped_backoff_end.is_some())
         {
             self.work_queue.mark(task.key.clone());
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for key in self.work_queue.take_due(now_ms) {
+        for key in self.work_queue.take_due(now) {
             let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
-            let needs = finalize::finalize(task, now_ms)
-                .or_else(|| retry::retry(task, now_ms))
+            let needs = finalize::finalize(task, now)
+                .or_else(|| retry::retry(task, now))
                 .or_else(|| evicted::report_eviction(task))
-                .or_else(|| backoff::shorten(task, now_ms));
+                .or_else(|| backoff::shorten(task, now));
             if let Some(operations) = needs {
                 let object = object_ref(&**task);
                 result.writes.push(ReconcileWrite { object, operations });
                 self.work_queue.write_started(key);
             }
         }
-        result.wake_ms = self.work_queue.next_ms();
+        result.wake_at = self.work_queue.next_wake();
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
         self.work_queue
-            .write_completed(&about.key, outcome.is_ok(), now_ms);
+            .write_completed(&about.key, outcome.is_ok(), now);
     }
 }

@@ -13,7 +13,7 @@ use crate::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 pub(super) struct ReconcilerFixture<R> {
     reconciler: R,
     cache: ObjectCache,
-    pub(super) now_ms: u64,
+    pub(super) now: UnixMillis,
 }
 
 impl<R: Reconciler> ReconcilerFixture<R> {
@@ -21,7 +21,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
         Self {
             reconciler,
             cache: ObjectCache::default(),
-            now_ms: 1_000_000,
+            now: UnixMillis::from_ms(1_000_000),
         }
     }
 
@@ -36,8 +36,8 @@ impl<R: Reconciler> ReconcilerFixture<R> {
         }
         let seen = WatchedEvent::read(plural, ListWatchEvent::Item(Box::new(&object)));
         let seen = seen.expect(plural).unwrap();
-        for change in self.cache.apply(seen, self.now_ms) {
-            self.reconciler.observe(&change, &self.cache, self.now_ms);
+        for change in self.cache.apply(seen, self.now) {
+            self.reconciler.observe(&change, &self.cache, self.now);
         }
     }
 
@@ -54,7 +54,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
             filters: &DeclineFilters::default(),
             queue: &crate::queue::SchedulingQueue::default(),
         };
-        self.reconciler.reconcile(cluster, self.now_ms)
+        self.reconciler.reconcile(cluster, self.now)
     }
 
     /// Runs the reconciler and rejects its writes. Returns how many there were.
@@ -67,7 +67,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
                 operation_index: None,
             };
             self.reconciler
-                .on_write_result(&write.object, &Err(rejection), self.now_ms);
+                .on_write_result(&write.object, &Err(rejection), self.now);
         }
         writes.len()
     }
@@ -78,7 +78,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
         for write in &writes {
             let outcome = Ok(Vec::new());
             self.reconciler
-                .on_write_result(&write.object, &outcome, self.now_ms);
+                .on_write_result(&write.object, &outcome, self.now);
         }
         let operations = writes.into_iter().flat_map(|write| write.operations);
         operations.map(|operation| operation.body).collect()
@@ -110,7 +110,7 @@ fn a_change_during_a_write_is_reconciled_after_the_response() {
     );
     fixture
         .reconciler
-        .on_write_result(&made[0].object, &Ok(Vec::new()), 0);
+        .on_write_result(&made[0].object, &Ok(Vec::new()), UnixMillis::EPOCH);
     let status = &fixture.writes()[0]["status"];
     assert_eq!(
         (&status["phase"], &status["running"]),
@@ -135,16 +135,16 @@ fn non_empty_namespace_is_purged_again() {
     let left = Event::NamespacePurged("n".to_owned(), left);
     fixture
         .reconciler
-        .handle_event(&left, &fixture.cache, fixture.now_ms);
+        .handle_event(&left, &fixture.cache, fixture.now);
     let reported = fixture.reconcile();
     assert_eq!(
         reported.writes.len(),
         1,
         "the conditions say what is in the way"
     );
-    let wake_ms = reported.wake_ms.unwrap();
+    let wake_at = reported.wake_at.unwrap();
     assert_eq!(fixture.reconcile().effects, []);
-    fixture.now_ms = wake_ms;
+    fixture.now = wake_at;
     assert_eq!(
         fixture.reconcile().effects,
         [Effect::PurgeNamespace("n".to_owned())]

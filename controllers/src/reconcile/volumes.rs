@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::resources::{DISK, Resources};
 use manifests::storage::VOLUME_NAMESPACE;
 use serde_json::json;
@@ -13,19 +14,20 @@ use crate::effect::WriteOutcome;
 use crate::ledger::VolumeCharge;
 use crate::model::{CachedVolume, ObjectKey, ObjectName, ObjectRef, sum_scalars};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::time::UnixMillis;
 
 /// How often a Volume that waits for space is checked again.
-const RETRY_MS: u64 = 500;
+const RETRY_DELAY: Span = Span::from_ms(500);
 
 /// Reconciles the Volumes whose size differs from what is allocated.
 #[derive(Debug, Default)]
 pub(super) struct VolumeReconciler {
     /// The Volumes to check next.
     due: BTreeSet<ObjectKey>,
-    /// The Volumes to check again at `next_ms`, by agent.
+    /// The Volumes to check again at `next_at`, by agent.
     waiting: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     in_flight: Option<PendingVolumeWrite>,
-    next_ms: u64,
+    next_at: UnixMillis,
 }
 
 /// A write that the cache does not show yet. The growth that it allocates is charged meanwhile, so
@@ -55,7 +57,7 @@ fn is_waiting(volume: &CachedVolume) -> bool {
 }
 
 impl Reconciler for VolumeReconciler {
-    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now: UnixMillis) {
         if let CacheChange::Volume(delta) = change {
             let volume = delta.latest();
             self.due.insert(volume.key.clone());
@@ -67,7 +69,7 @@ impl Reconciler for VolumeReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let volumes = &cluster.cache.volumes;
         let mut result = ReconcileResult::default();
         let is_over = |write: &mut PendingVolumeWrite| {
@@ -77,8 +79,8 @@ impl Reconciler for VolumeReconciler {
         if let Some(write) = self.in_flight.take_if(is_over) {
             cluster.ledger.set_volume(&write.agent, &growth_key(), None);
         }
-        if now_ms >= self.next_ms || self.waiting.is_empty() {
-            self.next_ms = now_ms + RETRY_MS;
+        if now >= self.next_at || self.waiting.is_empty() {
+            self.next_at = now + RETRY_DELAY;
             self.due
                 .extend(std::mem::take(&mut self.waiting).into_values().flatten());
         }
@@ -101,11 +103,11 @@ impl Reconciler for VolumeReconciler {
                 result.writes.push(write);
             }
         }
-        result.wake_ms = (!self.waiting.is_empty()).then_some(self.next_ms);
+        result.wake_at = (!self.waiting.is_empty()).then_some(self.next_at);
         result
     }
 
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now: UnixMillis) {
         if outcome.is_err()
             && let Some(write) = &mut self.in_flight
             && write.key == about.key

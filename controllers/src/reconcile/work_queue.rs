@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
+
+use crate::time::UnixMillis;
+
 /// Default delay before an object whose write was rejected is retried.
-const RETRY_DELAY_MS: u64 = 1_000;
+const RETRY_DELAY: Span = Span::from_secs(1);
 
 /// The objects that a reconciler still has to process.
 ///
@@ -16,25 +20,25 @@ pub(crate) struct WorkQueue<T> {
     marked: BTreeSet<T>,
     /// Number of in-flight writes per object.
     in_flight: BTreeMap<T, usize>,
-    delayed: BTreeSet<(u64, T)>,
-    retry_delay_ms: u64,
+    delayed: BTreeSet<(UnixMillis, T)>,
+    retry_delay: Span,
 }
 
 impl<T: Ord + Clone> Default for WorkQueue<T> {
     fn default() -> Self {
-        Self::with_retry_delay(RETRY_DELAY_MS)
+        Self::with_retry_delay(RETRY_DELAY)
     }
 }
 
 impl<T: Ord + Clone> WorkQueue<T> {
     /// Creates a work queue with this retry delay.
     #[must_use]
-    pub(crate) fn with_retry_delay(retry_delay_ms: u64) -> Self {
+    pub(crate) fn with_retry_delay(retry_delay: Span) -> Self {
         Self {
             marked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             delayed: BTreeSet::new(),
-            retry_delay_ms,
+            retry_delay,
         }
     }
 
@@ -44,13 +48,13 @@ impl<T: Ord + Clone> WorkQueue<T> {
     }
 
     /// Marks an object for reconciliation after the retry delay.
-    pub(crate) fn postpone(&mut self, key: T, now_ms: u64) {
-        self.delayed.insert((now_ms + self.retry_delay_ms, key));
+    pub(crate) fn postpone(&mut self, key: T, now: UnixMillis) {
+        self.delayed.insert((now + self.retry_delay, key));
     }
 
     /// Removes and returns the objects that are due.
-    pub(crate) fn take_due(&mut self, now_ms: u64) -> BTreeSet<T> {
-        while self.delayed.first().is_some_and(|(at, _)| *at <= now_ms) {
+    pub(crate) fn take_due(&mut self, now: UnixMillis) -> BTreeSet<T> {
+        while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
             self.marked
                 .extend(self.delayed.pop_first().map(|(_, key)| key));
         }
@@ -71,7 +75,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
     }
 
     /// Records that a write for the object completed. Schedules a retry unless it `succeeded`.
-    pub(crate) fn write_completed(&mut self, key: &T, succeeded: bool, now_ms: u64) {
+    pub(crate) fn write_completed(&mut self, key: &T, succeeded: bool, now: UnixMillis) {
         if let Some(count) = self.in_flight.get_mut(key) {
             *count -= 1;
             if *count == 0 {
@@ -79,13 +83,13 @@ impl<T: Ord + Clone> WorkQueue<T> {
             }
         }
         if !succeeded {
-            self.postpone(key.clone(), now_ms);
+            self.postpone(key.clone(), now);
         }
     }
 
     /// Returns the time at which the next delayed object is due.
     #[must_use]
-    pub(crate) fn next_ms(&self) -> Option<u64> {
+    pub(crate) fn next_wake(&self) -> Option<UnixMillis> {
         self.delayed.first().map(|(at, _)| *at)
     }
 }
@@ -99,24 +103,33 @@ mod tests {
         let mut work_queue = WorkQueue::default();
         work_queue.mark("a");
         work_queue.mark("b");
-        assert_eq!(work_queue.take_due(0).len(), 2);
+        assert_eq!(work_queue.take_due(UnixMillis::EPOCH).len(), 2);
         work_queue.write_started("a");
         work_queue.mark("a");
         work_queue.mark("b");
-        assert_eq!(work_queue.take_due(0), ["b"].into());
-        assert_eq!(work_queue.take_due(0), [].into());
-        work_queue.write_completed(&"a", true, 0);
-        assert_eq!(work_queue.take_due(0), ["a"].into());
+        assert_eq!(work_queue.take_due(UnixMillis::EPOCH), ["b"].into());
+        assert_eq!(work_queue.take_due(UnixMillis::EPOCH), [].into());
+        work_queue.write_completed(&"a", true, UnixMillis::EPOCH);
+        assert_eq!(work_queue.take_due(UnixMillis::EPOCH), ["a"].into());
     }
 
     #[test]
     fn rejected_write_is_retried_after_the_delay() {
         let mut work_queue = WorkQueue::default();
         work_queue.write_started("a");
-        work_queue.write_completed(&"a", false, 5);
-        assert_eq!(work_queue.next_ms(), Some(5 + RETRY_DELAY_MS));
-        assert_eq!(work_queue.take_due(4 + RETRY_DELAY_MS), [].into());
-        assert_eq!(work_queue.take_due(5 + RETRY_DELAY_MS), ["a"].into());
-        assert_eq!(work_queue.next_ms(), None);
+        work_queue.write_completed(&"a", false, UnixMillis::from_ms(5));
+        assert_eq!(
+            work_queue.next_wake(),
+            Some(UnixMillis::from_ms(5) + RETRY_DELAY)
+        );
+        assert_eq!(
+            work_queue.take_due(UnixMillis::from_ms(4) + RETRY_DELAY),
+            [].into()
+        );
+        assert_eq!(
+            work_queue.take_due(UnixMillis::from_ms(5) + RETRY_DELAY),
+            ["a"].into()
+        );
+        assert_eq!(work_queue.next_wake(), None);
     }
 }

@@ -5,18 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent::ZONE_LABEL;
-use manifests::kinds::recovery::{HoldScope, RecoveryStatus, unix_ms};
+use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 
 use super::hold::WAIT_TIMEOUTS_MAX;
-use super::silent_after_ms;
+use super::silent_after;
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::time::{PausedDeadlines, UnixMillis};
 
 /// An agent that the cluster has observed to be unreachable for this long belongs to an earlier
 /// incident, and is not counted.
-const INCIDENT_WINDOW_MS: u64 = 600_000;
+const INCIDENT_WINDOW: Span = Span::from_mins(10);
 
 /// How many agents the leader can observe.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,9 +29,9 @@ pub(super) struct AgentCensus {
     /// Those of them that are known to be silent.
     pub(super) silent: u32,
     /// The earliest time since which an agent that is not silent has been Ready.
-    pub(super) reachable_since_ms: Option<u64>,
+    pub(super) reachable_since: Option<UnixMillis>,
     /// Until when the links to most agents are known to have worked.
-    pub(super) contact_ms: Option<u64>,
+    pub(super) contact_at: Option<UnixMillis>,
 }
 
 type ZoneCounts<'a> = BTreeMap<Option<&'a str>, ZoneCount>;
@@ -42,61 +44,67 @@ struct ZoneCount {
 
 impl AgentCensus {
     /// Counts the agents. `unheard` are those that have sent no heartbeat to this leader yet.
-    /// `contact_ms` returns until when an agent's link is known to have worked.
+    /// `contact_at` returns until when an agent's link is known to have worked.
     pub(super) fn take(
         cache: &ObjectCache,
         unheard: &BTreeSet<ObjectName>,
-        contact_ms: impl Fn(&ObjectName) -> u64,
-        agent_timeout_ms: u64,
-        now_ms: u64,
+        contact_at: impl Fn(&ObjectName) -> UnixMillis,
+        agent_timeout: Span,
+        now: UnixMillis,
     ) -> Self {
         let recovery = &cache.recovery;
-        let held_ms = recovery.hold.as_ref().map(|hold| unix_ms(&hold.since));
+        let held_at = recovery
+            .hold
+            .as_ref()
+            .map(|hold| UnixMillis::from(&hold.since));
         // Agents that are cut off at one moment sent their last heartbeats at different times.
-        let outage_ms =
-            held_ms.map_or(0, |ms| ms.saturating_sub(silent_after_ms(agent_timeout_ms)));
+        let outage_at = held_at.map_or(UnixMillis::EPOCH, |held_at| {
+            held_at.saturating_sub(silent_after(agent_timeout))
+        });
         let mut census = Self::default();
         let mut zones = ZoneCounts::new();
         let mut heard = Vec::new();
         for agent in cache.agents.iter().filter(|agent| !may_be_silent(agent)) {
-            let silent_since_ms = match agent.phase {
+            let silent_since = match agent.phase {
                 AgentPhase::Registering => continue,
-                AgentPhase::Ready => recovery.silent_since.get(&*agent.name).map(unix_ms),
-                AgentPhase::Unreachable => Some(agent.since_ms),
+                AgentPhase::Ready => recovery
+                    .silent_since
+                    .get(&*agent.name)
+                    .map(UnixMillis::from),
+                AgentPhase::Unreachable => Some(agent.since),
             };
-            let Some(since_ms) = silent_since_ms else {
+            let Some(since) = silent_since else {
                 zones.entry(zone(agent)).or_default().others += 1;
                 census.missing += u32::from(unheard.contains(&agent.name));
-                let earliest_ms = census.reachable_since_ms.unwrap_or(u64::MAX);
-                census.reachable_since_ms = Some(earliest_ms.min(agent.since_ms));
-                heard.push((contact_ms(&agent.name), zone(agent)));
+                let earliest = census.reachable_since.unwrap_or(UnixMillis::NEVER);
+                census.reachable_since = Some(earliest.min(agent.since));
+                heard.push((contact_at(&agent.name), zone(agent)));
                 continue;
             };
-            let ends_ms =
-                recovery.after_outages_ms(HoldScope::LostHosts, since_ms, INCIDENT_WINDOW_MS);
-            if ends_ms >= held_ms.unwrap_or(now_ms) && !is_spare(cache, agent) {
+            let ends_at = recovery.after_outages(HoldScope::LostHosts, since, INCIDENT_WINDOW);
+            if ends_at >= held_at.unwrap_or(now) && !is_spare(cache, agent) {
                 zones.entry(zone(agent)).or_default().silent += 1;
                 // An agent that had not timed out before the outage is not known to be lost.
                 let is_missing = agent.phase == AgentPhase::Ready
-                    || lost_ms(recovery, since_ms, agent_timeout_ms) >= outage_ms;
+                    || lost_at(recovery, since, agent_timeout) >= outage_at;
                 census.silent += u32::from(is_missing);
             }
         }
         census.missing += census.silent;
         census.is_mass_partition = is_mass_partition(&zones);
-        census.contact_ms = majority_contact_ms(zones, heard);
+        census.contact_at = majority_contact(zones, heard);
         census
     }
 }
 
-/// Returns since when an agent that timed out at `since_ms` is known to be lost. If that was during a hold
+/// Returns since when an agent that timed out at `since` is known to be lost. If that was during a hold
 /// which the next outage interrupted, it is still awaited. The limit keeps repeated restarts from waiting forever.
-fn lost_ms(recovery: &RecoveryStatus, since_ms: u64, agent_timeout_ms: u64) -> u64 {
-    let wait_max_ms = agent_timeout_ms.saturating_mul(WAIT_TIMEOUTS_MAX);
-    let limit_ms = recovery.after_outages_ms(HoldScope::Heartbeats, since_ms, wait_max_ms);
+fn lost_at(recovery: &RecoveryStatus, since: UnixMillis, agent_timeout: Span) -> UnixMillis {
+    let wait_max = agent_timeout.saturating_mul(WAIT_TIMEOUTS_MAX);
+    let limit = recovery.after_outages(HoldScope::Heartbeats, since, wait_max);
     recovery
-        .after_outages_ms(HoldScope::Cluster, since_ms, 0)
-        .min(limit_ms)
+        .after_outages(HoldScope::Cluster, since, Span::ZERO)
+        .min(limit)
 }
 
 fn is_mass_partition(zones: &ZoneCounts<'_>) -> bool {
@@ -111,20 +119,20 @@ fn is_mass_partition(zones: &ZoneCounts<'_>) -> bool {
 
 /// Returns the latest time since which enough agents have been heard to rule out a mass partition.
 /// During one, all that are not silent must have been heard.
-fn majority_contact_ms<'a>(
+fn majority_contact<'a>(
     mut zones: ZoneCounts<'a>,
-    mut heard: Vec<(u64, Option<&'a str>)>,
-) -> Option<u64> {
+    mut heard: Vec<(UnixMillis, Option<&'a str>)>,
+) -> Option<UnixMillis> {
     for count in zones.values_mut() {
         count.silent += std::mem::take(&mut count.others);
     }
     heard.sort_unstable();
-    while let Some((heard_ms, zone)) = heard.pop() {
+    while let Some((heard_at, zone)) = heard.pop() {
         let count = zones.entry(zone).or_default();
         count.silent -= 1;
         count.others += 1;
         if heard.is_empty() || !is_mass_partition(&zones) {
-            return Some(heard_ms);
+            return Some(heard_at);
         }
     }
     None
@@ -164,7 +172,7 @@ mod tests {
     use crate::object_cache::{ListWatchEvent, WatchedEvent};
     use crate::recovery::micro_time;
 
-    const NOW_MS: u64 = 62 * 60_000;
+    const NOW: UnixMillis = UnixMillis::from_ms(62 * 60_000);
 
     /// One agent per word: `r` is Ready, `q` is Ready without a recent heartbeat, and a number is
     /// unreachable since that minute. `@` precedes a zone.
@@ -178,7 +186,7 @@ mod tests {
             };
             let status = match state.parse::<u64>() {
                 Ok(minutes) => {
-                    json!({ "phase": "Unreachable", "since": micro_time(minutes * 60_000) })
+                    json!({ "phase": "Unreachable", "since": micro_time(UnixMillis::from_ms(minutes * 60_000)) })
                 }
                 Err(_ready) => json!({ "phase": "Ready" }),
             };
@@ -187,9 +195,9 @@ mod tests {
                 "metadata": { "name": name }, "spec": { "attributes": attributes }, "status": status,
             });
             let seen = WatchedEvent::read("agents", ListWatchEvent::Item(Box::new(&agent)));
-            cache.apply(seen.unwrap().unwrap(), NOW_MS);
+            cache.apply(seen.unwrap().unwrap(), NOW);
             if state == "q" {
-                cache.recovery.silent_since.insert(name, micro_time(NOW_MS));
+                cache.recovery.silent_since.insert(name, micro_time(NOW));
             }
         }
         cache
@@ -197,14 +205,20 @@ mod tests {
 
     /// Each agent was last heard at its index.
     fn census(cache: &ObjectCache) -> AgentCensus {
-        let contact_ms = |name: &ObjectName| name[1..].parse().unwrap();
-        AgentCensus::take(cache, &BTreeSet::new(), contact_ms, 75_000, NOW_MS)
+        let contact_at = |name: &ObjectName| UnixMillis::from_ms(name[1..].parse().unwrap());
+        AgentCensus::take(
+            cache,
+            &BTreeSet::new(),
+            contact_at,
+            Span::from_secs(75),
+            NOW,
+        )
     }
 
     #[test]
     fn an_agent_that_timed_out_during_an_interrupted_hold_is_still_awaited() {
         let mut cache = cache("r r r 60 55 49");
-        let [from, now] = [50 * 60_000, NOW_MS].map(micro_time);
+        let [from, now] = [UnixMillis::from_ms(50 * 60_000), NOW].map(micro_time);
         let cause = "AwaitingAgents";
         let hold = json!({ "cause": cause, "since": now, "changedAt": now, "missingAgents": 3 });
         let outages = json!([{ "cause": cause, "from": from, "until": now }]);
@@ -222,18 +236,18 @@ mod tests {
             ("60 60 60 r r", 3),
         ] {
             assert_eq!(
-                census(&cache(agents)).contact_ms,
-                Some(heard_ms),
+                census(&cache(agents)).contact_at,
+                Some(UnixMillis::from_ms(heard_ms)),
                 "{agents}"
             );
         }
-        assert_eq!(census(&cache("60 q")).contact_ms, None);
+        assert_eq!(census(&cache("60 q")).contact_at, None);
     }
 
     #[test]
     fn agents_that_fell_silent_just_before_an_outage_are_awaited() {
         let mut cache = cache("q 60 r r");
-        let at = micro_time(NOW_MS + 60_000);
+        let at = micro_time(NOW + Span::from_secs(60));
         let hold =
             json!({ "cause": "AwaitingAgents", "since": at, "changedAt": at, "missingAgents": 1 });
         cache.recovery.hold = serde_json::from_value(hold).unwrap();

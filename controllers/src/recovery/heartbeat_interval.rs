@@ -1,46 +1,48 @@
 //! `HeartbeatInterval`: estimates the interval between an agent's heartbeats, which it does not report.
 
+use manifests::duration::Span;
+
 /// The default interval between an agent's heartbeats.
-const DEFAULT_INTERVAL_MS: u64 = super::SILENT_AFTER_MS / 2;
+const DEFAULT_INTERVAL: Span = Span::from_ms(super::SILENT_AFTER.ms() / 2);
 
 /// The recent silences of one agent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HeartbeatInterval {
-    /// The time of the last heartbeat, by the leader's clock.
-    heard_ms: u64,
-    /// That of the one before, or 0.
-    previous_ms: u64,
+    /// How long the server had been the leader at the last heartbeat.
+    latest: Span,
+    /// The same for the heartbeat before, or zero.
+    previous: Span,
     /// The longest age that was seen of it.
-    age_ms: u64,
+    age: Span,
     /// The same for the three heartbeats before.
-    earlier_ages_ms: [u64; 3],
+    earlier_ages: [Span; 3],
 }
 
 impl HeartbeatInterval {
     /// Takes the age of the last heartbeat, and the leader's clock.
-    pub(super) fn observe(&mut self, age_ms: u64, leading_ms: u64) {
-        let heard_ms = leading_ms.saturating_sub(age_ms);
-        if self.heard_ms != heard_ms {
-            self.previous_ms = std::mem::replace(&mut self.heard_ms, heard_ms);
-            self.earlier_ages_ms.rotate_right(1);
-            self.earlier_ages_ms[0] = self.age_ms;
+    pub(super) fn observe(&mut self, age: Span, leading_for: Span) {
+        let latest = leading_for.saturating_sub(age);
+        if self.latest != latest {
+            self.previous = std::mem::replace(&mut self.latest, latest);
+            self.earlier_ages.rotate_right(1);
+            self.earlier_ages[0] = self.age;
         }
-        self.age_ms = age_ms;
+        self.age = age;
     }
 
     /// Returns the age of the last heartbeat that shows a working link. One that follows a missed
     /// heartbeat does not: the link may have returned too briefly for the other agents to use it.
-    pub(super) fn contact_age_ms(&self) -> Option<u64> {
-        let gap_ms = self.heard_ms.saturating_sub(self.previous_ms);
-        let is_regular = gap_ms <= self.interval_ms().max(DEFAULT_INTERVAL_MS) * 3 / 2;
-        (self.previous_ms > 0).then_some(self.age_ms + if is_regular { 0 } else { gap_ms })
+    pub(super) fn contact_age(&self) -> Option<Span> {
+        let gap = self.latest.saturating_sub(self.previous);
+        let is_regular = gap <= self.interval().max(DEFAULT_INTERVAL) * 3 / 2;
+        (self.previous > Span::ZERO).then_some(self.age + if is_regular { Span::ZERO } else { gap })
     }
 
     /// Returns the median, which neither one outage nor one early heartbeat changes.
-    pub(super) fn interval_ms(&self) -> u64 {
-        let mut ages_ms = self.earlier_ages_ms;
-        ages_ms.sort_unstable();
-        ages_ms[1]
+    pub(super) fn interval(&self) -> Span {
+        let mut ages = self.earlier_ages;
+        ages.sort_unstable();
+        ages[1]
     }
 }
 
@@ -53,19 +55,22 @@ mod tests {
         let mut interval = HeartbeatInterval::default();
         let ages_s = intervals_s.iter().flat_map(|interval_s| 0..*interval_s);
         for (now_s, age_s) in (1..).zip(ages_s.chain([0])) {
-            interval.observe(age_s * 1_000, now_s * 1_000);
+            interval.observe(Span::from_ms(age_s * 1_000), Span::from_ms(now_s * 1_000));
         }
-        interval.interval_ms() / 1_000
+        interval.interval().as_secs()
     }
 
     #[test]
     fn a_heartbeat_after_a_missed_one_shows_no_working_link() {
         let mut interval = HeartbeatInterval::default();
-        let ages_ms = [1_000, 5_000, 13_000, 17_000].map(|leading_ms| {
-            interval.observe(100, leading_ms);
-            interval.contact_age_ms()
+        let ages = [1_000, 5_000, 13_000, 17_000].map(|leading_ms| {
+            interval.observe(Span::from_ms(100), Span::from_ms(leading_ms));
+            interval.contact_age()
         });
-        assert_eq!(ages_ms, [None, Some(100), Some(8_100), Some(100)]);
+        assert_eq!(
+            ages.map(|age| age.map(Span::ms)),
+            [None, Some(100), Some(8_100), Some(100)]
+        );
     }
 
     #[test]

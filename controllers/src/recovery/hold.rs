@@ -8,16 +8,18 @@
 //! | `MostAgentsLost` | an agent returns or is lost | `MassPartition` |
 //! | any hold | all agents are back; or most are, and no further one returns | no hold |
 
+use manifests::duration::Span;
 use manifests::kinds::recovery::{
-    OUTAGE_MIN_MS, OutageCause, OutagePeriod, RecoveryHold, RecoveryStatus, unix_ms,
+    OUTAGE_MIN_MS, OutageCause, OutagePeriod, RecoveryHold, RecoveryStatus,
 };
 use manifests::wire::ServerOutage;
 
 use super::census::AgentCensus;
-use super::{AgentContact, micro_time, silent_after_ms};
+use super::{AgentContact, micro_time, silent_after};
+use crate::time::UnixMillis;
 
 /// After this time without a change, the agents that work are managed normally again.
-const PARTITION_SETTLED_MS: u64 = 600_000;
+const PARTITION_SETTLED_AFTER: Span = Span::from_mins(10);
 
 /// The longest wait for the next agent, in agent timeouts. A longer outage takes longer to heal, so
 /// the wait is as long as the hold has lasted, and at least one agent timeout.
@@ -27,48 +29,59 @@ pub(super) const WAIT_TIMEOUTS_MAX: u64 = 4;
 const OUTAGES_MAX: usize = 64;
 
 /// Records a time without a leader, unless it is known, and waits for the agents.
-pub(super) fn record_server_outage(status: &mut RecoveryStatus, outage: ServerOutage, now_ms: u64) {
-    let until_ms = now_ms.saturating_sub(outage.ended_ago_ms);
+pub(super) fn record_server_outage(
+    status: &mut RecoveryStatus,
+    outage: ServerOutage,
+    now: UnixMillis,
+) {
+    let until = now.saturating_sub(Span::from_ms(outage.ended_ago_ms));
     let is_known = |known: &OutagePeriod| {
         known.cause == OutageCause::NoLeader
-            && known.range_ms().end.abs_diff(until_ms) < OUTAGE_MIN_MS
+            && known.range_ms().end.abs_diff(until.ms()) < OUTAGE_MIN_MS
     };
     // The server repeats an outage for its whole term. An old one has no effect any more.
-    if outage.ended_ago_ms > PARTITION_SETTLED_MS || status.outages.iter().any(is_known) {
+    if Span::from_ms(outage.ended_ago_ms) > PARTITION_SETTLED_AFTER
+        || status.outages.iter().any(is_known)
+    {
         return;
     }
-    let from_ms = outage
+    let from = outage
         .lasted_ms
-        .map(|lasted_ms| until_ms.saturating_sub(lasted_ms));
-    add_period(status, OutageCause::NoLeader, from_ms, until_ms);
+        .map(|lasted_ms| until.saturating_sub(Span::from_ms(lasted_ms)));
+    add_period(status, OutageCause::NoLeader, from, until);
     // If this hold went on, repeated restarts would wait forever for a host that died in the first.
     if let Some(hold) = status
         .hold
         .take_if(|hold| hold.cause == OutageCause::AwaitingAgents)
     {
-        add_period(status, hold.cause, Some(unix_ms(&hold.since)), until_ms);
+        add_period(
+            status,
+            hold.cause,
+            Some(UnixMillis::from(&hold.since)),
+            until,
+        );
     }
     let hold = status
         .hold
-        .get_or_insert_with(|| new_hold(OutageCause::AwaitingAgents, until_ms));
-    hold.changed_at = micro_time(until_ms);
+        .get_or_insert_with(|| new_hold(OutageCause::AwaitingAgents, until));
+    hold.changed_at = micro_time(until);
 }
 
-/// Starts, changes or ends the hold. It does not time out before `listened_ms`: until then, a new leader
+/// Starts, changes or ends the hold. It does not time out before `listened_at`: until then, a new leader
 /// cannot know whether a further agent has returned.
 pub(super) fn advance(
     status: &mut RecoveryStatus,
     census: AgentCensus,
     contact: AgentContact,
-    agent_timeout_ms: u64,
-    listened_ms: u64,
-    now_ms: u64,
+    agent_timeout: Span,
+    listened_at: UnixMillis,
+    now: UnixMillis,
 ) {
     let mut hold = match status.hold.take() {
         Some(hold) => hold,
         None if census.is_mass_partition => {
-            let since_ms = now_ms.saturating_sub(silent_after_ms(agent_timeout_ms));
-            new_hold(OutageCause::MassPartition, since_ms)
+            let since = now.saturating_sub(silent_after(agent_timeout));
+            new_hold(OutageCause::MassPartition, since)
         }
         None => return,
     };
@@ -78,20 +91,20 @@ pub(super) fn advance(
     let has_started_to_heal = hold.ends_at.is_none() && !census.is_mass_partition;
     if census.missing < hold.missing_agents || has_grown || has_started_to_heal {
         hold.missing_agents = census.missing;
-        hold.changed_at = micro_time(now_ms);
+        hold.changed_at = micro_time(now);
     }
-    let since_ms = unix_ms(&hold.since);
-    let changed_ms = unix_ms(&hold.changed_at);
-    let wait_max_ms = agent_timeout_ms.saturating_mul(WAIT_TIMEOUTS_MAX);
-    let wait_ms = changed_ms
-        .saturating_sub(since_ms)
-        .clamp(agent_timeout_ms, wait_max_ms);
-    let ends_ms = changed_ms.saturating_add(wait_ms);
+    let since = UnixMillis::from(&hold.since);
+    let changed_at = UnixMillis::from(&hold.changed_at);
+    let wait_max = agent_timeout.saturating_mul(WAIT_TIMEOUTS_MAX);
+    let wait = changed_at
+        .saturating_since(since)
+        .clamp(agent_timeout, wait_max);
+    let ends_at = changed_at.saturating_add(wait);
     // The return of an agent that is not counted as missing is a change too.
-    let is_settled = census
-        .reachable_since_ms
-        .is_some_and(|ms| now_ms.saturating_sub(changed_ms.max(ms)) >= PARTITION_SETTLED_MS);
-    let is_waiting = now_ms < contact.confirmed_ms(ends_ms, now_ms).max(listened_ms);
+    let is_settled = census.reachable_since.is_some_and(|reachable_since| {
+        now.saturating_since(changed_at.max(reachable_since)) >= PARTITION_SETTLED_AFTER
+    });
+    let is_waiting = now < contact.confirmed_at(ends_at, now).max(listened_at);
     let next = if census.is_mass_partition && is_settled {
         Some(OutageCause::MostAgentsLost)
     } else if census.is_mass_partition {
@@ -102,18 +115,18 @@ pub(super) fn advance(
         None
     };
     if next != Some(hold.cause) {
-        add_period(status, hold.cause, Some(since_ms), now_ms);
+        add_period(status, hold.cause, Some(since), now);
     }
     status.hold = next.map(|cause| RecoveryHold {
         cause,
-        ends_at: (!census.is_mass_partition).then(|| micro_time(ends_ms.max(listened_ms))),
+        ends_at: (!census.is_mass_partition).then(|| micro_time(ends_at.max(listened_at))),
         ..hold
     });
 }
 
 /// Moves the times that a clock far ahead has stored to the present. An outage that ends next year
 /// would pause every deadline until then.
-pub(super) fn end_future_times(status: &mut RecoveryStatus, now_ms: u64) {
+pub(super) fn end_future_times(status: &mut RecoveryStatus, now: UnixMillis) {
     let periods = status.outages.iter_mut();
     let periods = periods.flat_map(|outage| outage.from.iter_mut().chain([&mut outage.until]));
     let hold = status.hold.iter_mut();
@@ -123,20 +136,20 @@ pub(super) fn end_future_times(status: &mut RecoveryStatus, now_ms: u64) {
         .values_mut()
         .chain(status.idle_since.values_mut());
     for time in periods.chain(hold).chain(agents) {
-        if unix_ms(time) > now_ms + OUTAGE_MIN_MS {
-            *time = micro_time(now_ms);
+        if UnixMillis::from_timestamp(time.0) > now + Span::from_ms(OUTAGE_MIN_MS) {
+            *time = micro_time(now);
         }
     }
     status.outages.sort_by_key(|outage| outage.range_ms().start);
 }
 
 /// The first census sets the number of missing agents.
-fn new_hold(cause: OutageCause, since_ms: u64) -> RecoveryHold {
+fn new_hold(cause: OutageCause, since: UnixMillis) -> RecoveryHold {
     RecoveryHold {
         cause,
-        since: micro_time(since_ms),
+        since: micro_time(since),
         missing_agents: u32::MAX,
-        changed_at: micro_time(since_ms),
+        changed_at: micro_time(since),
         ends_at: None,
     }
 }
@@ -144,16 +157,16 @@ fn new_hold(cause: OutageCause, since_ms: u64) -> RecoveryHold {
 fn add_period(
     status: &mut RecoveryStatus,
     cause: OutageCause,
-    from_ms: Option<u64>,
-    until_ms: u64,
+    from: Option<UnixMillis>,
+    until: UnixMillis,
 ) {
-    let from = from_ms.map(micro_time);
+    let from = from.map(micro_time);
     let outages = &mut status.outages;
     outages.retain(|known| known.cause != cause || known.from < from);
     if outages.len() >= OUTAGES_MAX {
         outages.remove(0);
     }
-    let until = micro_time(until_ms);
+    let until = micro_time(until);
     outages.push(OutagePeriod { cause, from, until });
     outages.sort_by_key(|outage| outage.range_ms().start);
 }
@@ -163,6 +176,7 @@ mod tests {
     use manifests::kinds::recovery::HoldScope;
 
     use super::*;
+    use crate::time::PausedDeadlines;
 
     #[test]
     fn the_wait_starts_when_a_partition_ends_although_no_fewer_agents_are_missing() {
@@ -177,17 +191,20 @@ mod tests {
                 &mut status,
                 census,
                 AgentContact::NotExpected,
-                75_000,
-                0,
-                now_ms,
+                Span::from_secs(75),
+                UnixMillis::EPOCH,
+                UnixMillis::from_ms(now_ms),
             );
         }
-        assert_eq!(status.hold.unwrap().ends_at, Some(micro_time(800_000)));
+        assert_eq!(
+            status.hold.unwrap().ends_at,
+            Some(micro_time(UnixMillis::from_ms(800_000)))
+        );
     }
 
     #[test]
     fn a_hold_does_not_time_out_before_a_new_leader_has_heard_the_agents() {
-        let mut hold = new_hold(OutageCause::AwaitingAgents, 0);
+        let mut hold = new_hold(OutageCause::AwaitingAgents, UnixMillis::EPOCH);
         hold.missing_agents = 2;
         let mut status = RecoveryStatus {
             hold: Some(hold),
@@ -205,9 +222,9 @@ mod tests {
                 &mut status,
                 census,
                 AgentContact::NotExpected,
-                75_000,
-                82_000,
-                now_ms,
+                Span::from_secs(75),
+                UnixMillis::from_ms(82_000),
+                UnixMillis::from_ms(now_ms),
             );
             assert_eq!(status.hold.is_some(), expected, "{now_ms}");
         }
@@ -216,7 +233,7 @@ mod tests {
     #[test]
     fn a_hold_does_not_time_out_before_the_agents_are_heard_after_its_end() {
         let mut status = RecoveryStatus {
-            hold: Some(new_hold(OutageCause::AwaitingAgents, 0)),
+            hold: Some(new_hold(OutageCause::AwaitingAgents, UnixMillis::EPOCH)),
             ..RecoveryStatus::default()
         };
         let census = AgentCensus {
@@ -227,10 +244,10 @@ mod tests {
             advance(
                 &mut status,
                 census,
-                AgentContact::Until(heard_ms),
-                75_000,
-                79_000,
-                now_ms,
+                AgentContact::Until(UnixMillis::from_ms(heard_ms)),
+                Span::from_secs(75),
+                UnixMillis::from_ms(79_000),
+                UnixMillis::from_ms(now_ms),
             );
             status.hold.is_some()
         });
@@ -243,16 +260,16 @@ mod tests {
         let is_held = [10_000, 700_000, 1_300_000].map(|now_ms| {
             let census = AgentCensus {
                 is_mass_partition: true,
-                reachable_since_ms: (now_ms >= 700_000).then_some(700_000),
+                reachable_since: (now_ms >= 700_000).then_some(UnixMillis::from_ms(700_000)),
                 ..AgentCensus::default()
             };
             advance(
                 &mut status,
                 census,
                 AgentContact::NotExpected,
-                75_000,
-                0,
-                now_ms,
+                Span::from_secs(75),
+                UnixMillis::EPOCH,
+                UnixMillis::from_ms(now_ms),
             );
             status.held_by(HoldScope::Cluster).is_some()
         });
@@ -262,11 +279,20 @@ mod tests {
     #[test]
     fn an_outage_in_the_future_pauses_nothing() {
         let mut status = RecoveryStatus::default();
-        add_period(&mut status, OutageCause::NoLeader, Some(10_000), 7_200_000);
-        end_future_times(&mut status, 20_000);
+        add_period(
+            &mut status,
+            OutageCause::NoLeader,
+            Some(UnixMillis::from_ms(10_000)),
+            UnixMillis::from_ms(7_200_000),
+        );
+        end_future_times(&mut status, UnixMillis::from_ms(20_000));
         assert_eq!(
-            status.deadline_ms(HoldScope::Cluster, 20_000, 5),
-            Some(20_005)
+            status.deadline(
+                HoldScope::Cluster,
+                UnixMillis::from_ms(20_000),
+                Span::from_ms(5)
+            ),
+            Some(UnixMillis::from_ms(20_005))
         );
     }
 }

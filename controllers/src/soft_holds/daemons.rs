@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
+use manifests::duration::Span;
 use manifests::feasibility::TaskRequirements;
 use manifests::kinds::{AbilitySet, TaskSpec};
 use manifests::resources::Resources;
@@ -13,9 +14,10 @@ use manifests::sizes;
 use crate::ledger::{Ledger, SoftHold, SoftHoldOwner};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::time::UnixMillis;
 
 /// How long the capacity is kept. A quota or a policy may reject a daemon's Pod forever.
-const HOLD_MS: u64 = 60_000;
+const HOLD_DURATION: Span = Span::from_mins(1);
 
 /// The agents that may lack daemons.
 #[derive(Debug, Default)]
@@ -23,14 +25,14 @@ pub(crate) struct DaemonHolds(BTreeMap<ObjectName, AwaitedDaemons>);
 
 #[derive(Debug)]
 struct AwaitedDaemons {
-    until_ms: u64,
+    until: UnixMillis,
     /// The request of each workload. `None` until the first update.
     requests: Option<BTreeMap<ObjectKey, Resources>>,
 }
 
 impl DaemonHolds {
     /// Starts the hold of an agent that becomes ready, or loses a start-up taint.
-    pub(crate) fn observe(&mut self, delta: &ObjectDelta<CachedAgent>, now_ms: u64) {
+    pub(crate) fn observe(&mut self, delta: &ObjectDelta<CachedAgent>, now: UnixMillis) {
         let [old, new] = [&delta.old, &delta.new].map(|agent| {
             let agent = agent
                 .as_ref()
@@ -39,7 +41,7 @@ impl DaemonHolds {
         });
         if new.is_some() && old != new {
             let awaited = AwaitedDaemons {
-                until_ms: now_ms + HOLD_MS,
+                until: now + HOLD_DURATION,
                 requests: None,
             };
             self.0.insert(delta.latest().name.clone(), awaited);
@@ -53,10 +55,10 @@ impl DaemonHolds {
         cache: &ObjectCache,
         ledger: &mut Ledger,
         binding: impl Fn(&str) -> Vec<ObjectKey>,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.0.retain(|name, awaited| {
-            if now_ms >= awaited.until_ms {
+            if now >= awaited.until {
                 ledger.set_soft_hold(name, &SoftHoldOwner::Daemons, None);
                 return false;
             }
@@ -87,8 +89,8 @@ impl DaemonHolds {
     }
 
     /// Returns when the next hold ends.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.0.values().map(|awaited| awaited.until_ms).min()
+    pub(crate) fn next_wake(&self) -> Option<UnixMillis> {
+        self.0.values().map(|awaited| awaited.until).min()
     }
 }
 

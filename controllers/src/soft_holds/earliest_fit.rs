@@ -13,6 +13,7 @@ use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, GangTopology, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
 };
+use crate::time::UnixMillis;
 
 /// Number of suitable agents that a search considers, least loaded first, besides one for each
 /// member of a gang.
@@ -49,7 +50,7 @@ pub(crate) struct EarliestFitInput<'a> {
     pub awaits_bookings: bool,
     /// Whether a task without a known end may be taken to end before one with a known end.
     pub trusts_guesses: bool,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 impl<'a> EarliestFitInput<'a> {
@@ -79,14 +80,14 @@ impl<'a> EarliestFitInput<'a> {
         });
         let expiring = empty.iter().enumerate().flat_map(|(at, slot)| {
             let holds = self.holds_of_others(self.ledger.account(&slot.agent.name));
-            holds.filter_map(move |(held, expires_ms)| {
-                Some((StartEstimate::At(expires_ms?), at, held))
+            holds.filter_map(move |(held, expires_at)| {
+                Some((StartEstimate::At(expires_at?), at, held))
             })
         });
         let mut running: Vec<(StartEstimate, usize, &Resources)> =
             running.chain(expiring).collect();
         running
-            .sort_by_key(|(end, ..)| (!self.trusts_guesses && end.known_ms().is_none(), end.ms()));
+            .sort_by_key(|(end, ..)| (!self.trusts_guesses && end.known_at().is_none(), end.at()));
         *work += empty.len() + running.len();
         let pack_after = |ended: usize| {
             let mut slots = empty.clone();
@@ -107,7 +108,7 @@ impl<'a> EarliestFitInput<'a> {
         }
         // Of the tasks that end by then, those that the unit fits beside need not be waited for.
         let mut spare: Vec<Resources> = empty.iter().map(|slot| slot.free.clone()).collect();
-        let mut start = StartEstimate::At(self.now_ms);
+        let mut start = StartEstimate::At(self.now);
         for (index, (end, at, taken)) in running.into_iter().enumerate().rev() {
             let Some(needed) = agents.get(&empty[at].agent.name) else {
                 continue;
@@ -139,7 +140,7 @@ impl<'a> EarliestFitInput<'a> {
         start: &StartEstimate,
         agents: &BTreeMap<ObjectName, Resources>,
     ) -> bool {
-        let now = StartEstimate::At(self.now_ms);
+        let now = StartEstimate::At(self.now);
         let mut runs = agents.keys().flat_map(|agent| self.runs.on(agent));
         *start == now && runs.all(|run| run.end != now || run.awaits_eviction)
     }
@@ -166,7 +167,7 @@ impl<'a> EarliestFitInput<'a> {
         }
         let permanent = self
             .holds_of_others(account)
-            .filter(|(_, expires_ms)| expires_ms.is_none());
+            .filter(|(_, expires_at)| expires_at.is_none());
         let capacity = account
             .total()
             .saturating_sub(&sum_scalars(permanent.map(|(held, _)| held)));
@@ -192,7 +193,7 @@ impl<'a> EarliestFitInput<'a> {
     fn holds_of_others(
         &self,
         account: &'a AgentAccount,
-    ) -> impl Iterator<Item = (&'a Resources, Option<u64>)> {
+    ) -> impl Iterator<Item = (&'a Resources, Option<UnixMillis>)> {
         let is_reservation = self
             .members
             .iter()
@@ -204,26 +205,26 @@ impl<'a> EarliestFitInput<'a> {
             !held.pool.is_empty() && (is_reservation || !self.may_use(held))
         });
         let bookings = if self.awaits_bookings {
-            Some(account.bookings_before(self.bypass.leaves_ms))
+            Some(account.bookings_before(self.bypass.leaves_at))
         } else {
             None
         };
         let booked = bookings.into_iter().flatten().map(move |booking| {
             let reservation = self.cache.reservations.get(&booking.reservation);
-            let usable_ms = reservation.and_then(|reservation| {
+            let usable_at = reservation.and_then(|reservation| {
                 if is_others(&reservation.pool) {
-                    reservation.expires_ms
+                    reservation.expires_at
                 } else {
-                    reservation.starts_ms
+                    reservation.starts_at
                 }
             });
-            (account.taken_by(booking), usable_ms)
+            (account.taken_by(booking), usable_at)
         });
         let held = others.map(|(key, held)| {
             let reservation = self.cache.reservations.get(key);
             (
                 &held.resources,
-                reservation.and_then(|reservation| reservation.expires_ms),
+                reservation.and_then(|reservation| reservation.expires_at),
             )
         });
         held.chain(booked)
@@ -253,9 +254,9 @@ impl<'a> EarliestFitInput<'a> {
         let inside = runs.filter(|run| run.pool.is_some_and(|pool| is_within(pool, level)));
         let ends = inside.map(|run| (run.end, run.resources));
         let mut ends: Vec<(StartEstimate, &Resources)> = ends.collect();
-        ends.sort_by_key(|(end, _)| end.ms());
+        ends.sort_by_key(|(end, _)| end.at());
         let mut left = excess.clone();
-        let mut start = StartEstimate::At(self.now_ms);
+        let mut start = StartEstimate::At(self.now);
         for (end, released) in ends {
             let less = left.saturating_sub(released);
             if less != left {

@@ -6,12 +6,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::resources::{Milli, Ratio, Resources};
 
 use crate::fairness::Shares;
 use crate::ledger::{Ledger, SoftHold, SoftHoldOwner, is_within, self_and_ancestors};
 use crate::model::{ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// Maximum number of agents that hold capacity for one pool. The rest of a larger guarantee is
 /// withheld only as a total.
@@ -25,13 +27,13 @@ const POOLS_MAX: usize = 64;
 const AGENTS_MAX: usize = 64;
 
 /// Minimum interval between attempts to complete holds, or to move them to fewer agents.
-const REVIEW_INTERVAL_MS: u64 = 1_000;
+const REVIEW_INTERVAL: Span = Span::from_secs(1);
 
 /// The holds of all pools that do not lend.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GuaranteeHolds {
     pools: BTreeMap<ObjectName, HeldGuarantee>,
-    next_review_ms: u64,
+    next_review: UnixMillis,
     /// The cluster total at the last update.
     total: Resources,
 }
@@ -97,7 +99,7 @@ impl GuaranteeHolds {
         cache: &ObjectCache,
         shares: &Shares,
         ledger: &mut Ledger,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let wanted = shares.withheld_by_pool().filter_map(|(pool, missing)| {
             let usable = usable_part(missing, &cache.pools.get(pool)?.guarantees);
@@ -110,9 +112,9 @@ impl GuaranteeHolds {
         {
             held.set_pieces(ledger, &pool, &BTreeMap::new());
         }
-        let review = now_ms >= self.next_review_ms || self.total != *ledger.total();
+        let review = now >= self.next_review || self.total != *ledger.total();
         if review {
-            self.next_review_ms = now_ms + REVIEW_INTERVAL_MS;
+            self.next_review = now + REVIEW_INTERVAL;
             self.total.clone_from(ledger.total());
         }
         let others = self.piece_count();

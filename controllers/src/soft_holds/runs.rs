@@ -6,77 +6,79 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::RunTime;
 use manifests::resources::Resources;
 
 use crate::ledger::ChargeTarget;
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// The least that a task of unknown duration is assumed to run on.
-const UNKNOWN_MIN_MS: u64 = 600_000;
+const UNKNOWN_MIN: Span = Span::from_mins(10);
 
 /// How long after its `expectedDuration` a task is still taken to be about to end. Without it, a task
 /// that is a second late would open a hold to long tasks.
-pub(crate) const LATE_END_MS: u64 = 60_000;
+pub(crate) const LATE_END: Span = Span::from_mins(1);
 
 /// When a unit can start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StartEstimate {
     /// At this time, going by the declared durations of running tasks.
-    At(u64),
+    At(UnixMillis),
     /// After this task, which has no duration or has overrun it. The time is a guess.
-    After(u64, ObjectKey),
+    After(UnixMillis, ObjectKey),
     /// After this task, which restarts whenever it ends.
     AfterService(ObjectKey),
 }
 
 impl StartEstimate {
     /// Returns the time, known or guessed.
-    pub(crate) fn ms(&self) -> u64 {
+    pub(crate) fn at(&self) -> UnixMillis {
         match self {
-            Self::At(at_ms) | Self::After(at_ms, _) => *at_ms,
-            Self::AfterService(_) => u64::MAX,
+            Self::At(at) | Self::After(at, _) => *at,
+            Self::AfterService(_) => UnixMillis::NEVER,
         }
     }
 
     /// Returns the time, if it is known.
-    pub(crate) fn known_ms(&self) -> Option<u64> {
-        matches!(self, Self::At(_)).then(|| self.ms())
+    pub(crate) fn known_at(&self) -> Option<UnixMillis> {
+        matches!(self, Self::At(_)).then(|| self.at())
     }
 
     /// Returns the estimate for waiting until a running task has ended.
-    pub(crate) fn of(task: &CachedTask, now_ms: u64) -> Self {
-        if task.is_stopping_promptly() || task.has_overrun(now_ms) {
-            return Self::At(now_ms);
+    pub(crate) fn of(task: &CachedTask, now: UnixMillis) -> Self {
+        if task.is_stopping_promptly() || task.has_overrun(now) {
+            return Self::At(now);
         }
-        let estimate_ms = task
-            .expected_ms
-            .map(|ms| task.started_ms.saturating_add(ms));
-        let estimate_ms = estimate_ms.filter(|ms| now_ms < ms.saturating_add(LATE_END_MS));
-        let ends = [task.deadline_ms(), task.overrun_ms(), estimate_ms];
-        Self::new(
-            task,
-            task.started_ms,
-            ends.into_iter().flatten().min(),
-            now_ms,
-        )
+        let estimate = task
+            .expected_duration
+            .map(|duration| task.started_at.saturating_add(duration));
+        let estimate = estimate.filter(|end| now < end.saturating_add(LATE_END));
+        let ends = [task.deadline(), task.overrun_at(), estimate];
+        Self::new(task, task.started_at, ends.into_iter().flatten().min(), now)
     }
 
-    fn new(task: &CachedTask, started_ms: u64, end_ms: Option<u64>, now_ms: u64) -> Self {
-        let age_ms = now_ms.saturating_sub(started_ms).max(UNKNOWN_MIN_MS);
-        match end_ms {
+    fn new(
+        task: &CachedTask,
+        started_at: UnixMillis,
+        end: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Self {
+        let age = now.saturating_since(started_at).max(UNKNOWN_MIN);
+        match end {
             _ if task.is_service && !task.is_stopping() => Self::AfterService(task.key.clone()),
-            Some(end_ms) => Self::At(end_ms.max(now_ms)),
-            None => Self::After(now_ms.saturating_add(age_ms), task.key.clone()),
+            Some(end) => Self::At(end.max(now)),
+            None => Self::After(now.saturating_add(age), task.key.clone()),
         }
     }
 
     /// Returns the estimate for waiting until both have ended.
     pub(super) fn and(self, other: Self) -> Self {
-        let latest_ms = self.ms().max(other.ms());
+        let latest = self.at().max(other.at());
         match self.max(other) {
-            Self::After(_, task) => Self::After(latest_ms, task),
+            Self::After(_, task) => Self::After(latest, task),
             known @ (Self::At(_) | Self::AfterService(_)) => known,
         }
     }
@@ -86,36 +88,36 @@ impl StartEstimate {
 #[derive(Clone, Debug)]
 pub(crate) struct ExpectedRun<'a> {
     pub end: StartEstimate,
-    pub(super) started_ms: u64,
+    pub(super) started_at: UnixMillis,
     /// Whether its end is only the right to evict it.
     pub(super) awaits_eviction: bool,
     /// When its agent stops it permanently.
-    pub(super) deadline_ms: Option<u64>,
+    pub(super) deadline: Option<UnixMillis>,
     pub(super) resources: &'a Resources,
     pub(super) pool: Option<&'a ObjectName>,
     pub(super) reservation: Option<&'a ObjectKey>,
 }
 
 impl<'a> ExpectedRun<'a> {
-    /// Returns the run of a task that was placed at `started_ms`, and that the cache shows as pending.
+    /// Returns the run of a task that was placed at `started_at`, and that the cache shows as pending.
     pub(crate) fn of_binding(
         cache: &ObjectCache,
         task: &CachedTask,
         (target, resources): (&'a ChargeTarget, &'a Resources),
-        started_ms: u64,
-        now_ms: u64,
+        started_at: UnixMillis,
+        now: UnixMillis,
     ) -> Self {
         let pool = target.pool.as_ref();
         let run_time = pool.map_or_else(RunTime::default, |pool| cache.run_time_of(pool));
-        let after = |length_ms: Option<u64>| Some(started_ms.saturating_add(length_ms?));
+        let after = |length: Option<Span>| Some(started_at.saturating_add(length?));
         Self {
-            end: StartEstimate::new(task, started_ms, after(task.run_ms_in(run_time)), now_ms),
-            started_ms,
+            end: StartEstimate::new(task, started_at, after(task.run_duration_in(run_time)), now),
+            started_at,
             awaits_eviction: false,
-            deadline_ms: if task.is_service {
+            deadline: if task.is_service {
                 None
             } else {
-                after(task.limit_ms_in(run_time))
+                after(task.limit_in(run_time))
             },
             resources,
             pool,
@@ -132,17 +134,17 @@ pub(crate) struct ExpectedRuns<'a> {
     pub bound: BTreeMap<&'a ObjectName, Vec<ExpectedRun<'a>>>,
     /// In a forecast: the tasks whose cached state no longer applies.
     pub superseded: Option<&'a BTreeSet<ObjectKey>>,
-    pub now_ms: u64,
+    pub now: UnixMillis,
 }
 
 impl<'a> ExpectedRuns<'a> {
     /// Returns the runs as the cache shows them.
-    pub(crate) const fn cached(cache: &'a ObjectCache, now_ms: u64) -> Self {
+    pub(crate) const fn cached(cache: &'a ObjectCache, now: UnixMillis) -> Self {
         Self {
             cache,
             bound: BTreeMap::new(),
             superseded: None,
-            now_ms,
+            now,
         }
     }
 
@@ -152,13 +154,13 @@ impl<'a> ExpectedRuns<'a> {
         let tasks = cache.tasks_on(agent);
         let tasks = tasks.filter(|task| self.superseded.is_none_or(|all| !all.contains(&task.key)));
         let cached = tasks.map(|task| ExpectedRun {
-            end: StartEstimate::of(task, self.now_ms),
-            started_ms: task.started_ms,
-            awaits_eviction: task.has_overrun(self.now_ms) && !task.is_stopping_promptly(),
-            deadline_ms: if task.is_service {
+            end: StartEstimate::of(task, self.now),
+            started_at: task.started_at,
+            awaits_eviction: task.has_overrun(self.now) && !task.is_stopping_promptly(),
+            deadline: if task.is_service {
                 None
             } else {
-                task.deadline_ms()
+                task.deadline()
             },
             resources: task.charged_resources(),
             pool: cache.charged_pool(task),

@@ -15,19 +15,21 @@ mod plan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 use manifests::resources::Resources;
 
 use self::plan::HoldPlanner;
-use super::runs::{ExpectedRuns, LATE_END_MS};
+use super::runs::{ExpectedRuns, LATE_END};
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{Ledger, SoftHoldOwner, StarvedId};
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::time::UnixMillis;
 
 /// How long a unit waits before capacity is held for it. A pool's ageing period can shorten it.
-const STARVATION_MS: u64 = 600_000;
+const STARVED_AFTER: Span = Span::from_mins(10);
 
 /// A unit is overdue once no task of its class has started for this many times as long.
 const OVERDUE_FACTOR: u64 = 6;
@@ -38,7 +40,7 @@ const QUEUED_HOLD_FACTOR: u64 = 144;
 
 /// While a unit's start is unknown, tasks of this length may backfill, or of the length of its wait so far.
 /// So they delay it by a day, or at most double its wait.
-const BACKFILL_RUN_MS: u64 = 24 * 3_600_000;
+const BACKFILL_RUN: Span = Span::from_hours(24);
 
 /// Maximum number of units with holds. Held capacity is idle, so the others wait their turn.
 const UNITS_MAX: usize = 4;
@@ -50,7 +52,7 @@ const CLASSES_MAX: usize = 8;
 const CANDIDATES_MAX: usize = 32;
 
 /// Interval between plans. Each agent and framework adds a millisecond, since a plan may visit all.
-const PLAN_INTERVAL_MS: u64 = 1_000;
+const PLAN_INTERVAL: Span = Span::from_secs(1);
 
 /// A waiting unit for which capacity is held.
 #[derive(Clone, Debug)]
@@ -65,17 +67,17 @@ pub(crate) struct StarvedUnit {
     /// Whether it may have a hold behind another unit of its framework.
     may_follow: bool,
     /// The wait after which shorter units of its framework no longer backfill before a unit.
-    pub long_wait_ms: u64,
+    pub long_wait: Span,
     /// See [`StarvedId::rank`].
     rank: usize,
     /// The agents that hold capacity for it. Empty while only its pool's limit is held.
     pub agents: Vec<ObjectName>,
     /// When it is expected to start, if that is known.
-    pub start_ms: Option<u64>,
+    pub start: Option<UnixMillis>,
     /// Otherwise, the length of the longest task that may backfill.
-    pub backfill_run_ms: u64,
+    pub backfill_duration: Span,
     /// While nothing has to end for it: from when its start counts as unknown, if it still waits.
-    stuck_ms: Option<u64>,
+    stuck_at: Option<UnixMillis>,
 }
 
 impl StarvedUnit {
@@ -88,12 +90,10 @@ impl StarvedUnit {
     }
 
     /// Returns when its holds may admit further tasks, although nothing has changed.
-    fn review_ms(&self, now_ms: u64) -> u64 {
-        match self.start_ms {
-            Some(start_ms) => self
-                .stuck_ms
-                .unwrap_or(start_ms.saturating_add(LATE_END_MS)),
-            None => now_ms + self.backfill_run_ms / 4,
+    fn review_at(&self, now: UnixMillis) -> UnixMillis {
+        match self.start {
+            Some(start) => self.stuck_at.unwrap_or(start.saturating_add(LATE_END)),
+            None => now + self.backfill_duration / 4,
         }
     }
 
@@ -110,11 +110,11 @@ pub(crate) struct StarvationHolds {
     /// For each pool, the task that last started while overdue. No other unit of the pool is
     /// overdue while it runs, which bounds what a pool gets beyond its share.
     overdue_runs: BTreeMap<ObjectName, Arc<CachedTask>>,
-    next_plan_ms: u64,
+    next_plan: UnixMillis,
     /// The time to which a placed unit brings the next plan forward.
-    earliest_plan_ms: u64,
+    earliest_plan: UnixMillis,
     /// When a unit may have waited long enough for a hold.
-    due_ms: Option<u64>,
+    due_at: Option<UnixMillis>,
     /// Whether a plan has changed who has holds, or where.
     has_changed: bool,
     /// The number of agents and tasks that plans have examined.
@@ -143,13 +143,13 @@ impl StarvationHolds {
     }
 
     /// Returns when a round is needed to plan the holds, even if nothing changes.
-    pub(crate) const fn next_ms(&self) -> Option<u64> {
-        self.due_ms
+    pub(crate) const fn next_wake(&self) -> Option<UnixMillis> {
+        self.due_at
     }
 
     /// Whether that time has come. It is then cleared.
-    pub(crate) fn take_due(&mut self, now_ms: u64) -> bool {
-        self.due_ms.take_if(|at_ms| *at_ms <= now_ms).is_some()
+    pub(crate) fn take_due(&mut self, now: UnixMillis) -> bool {
+        self.due_at.take_if(|at| *at <= now).is_some()
     }
 
     /// Whether the holds have changed since the last call.
@@ -159,7 +159,7 @@ impl StarvationHolds {
 
     /// Whether the holds are outdated, or one of the units has left the queue. If not, notes when to
     /// look again.
-    pub(crate) fn needs_plan(&mut self, queue: &SchedulingQueue, now_ms: u64) -> bool {
+    pub(crate) fn needs_plan(&mut self, queue: &SchedulingQueue, now: UnixMillis) -> bool {
         let is_queued = |starved: &StarvedUnit| {
             let position = starved.task().and_then(|task| queue.position(task));
             matches!(position, Some(QueuePosition::Queued { class, .. }) if *class == starved.unit.class)
@@ -168,8 +168,8 @@ impl StarvationHolds {
                     .count()
                     > 0
         };
-        if now_ms < self.next_plan_ms && self.units.iter().all(is_queued) {
-            self.due_ms = (!queue.is_empty()).then_some(self.next_plan_ms);
+        if now < self.next_plan && self.units.iter().all(is_queued) {
+            self.due_at = (!queue.is_empty()).then_some(self.next_plan);
             return false;
         }
         true
@@ -183,21 +183,21 @@ impl StarvationHolds {
         queue: &SchedulingQueue,
         ledger: &mut Ledger,
     ) -> bool {
-        let ExpectedRuns { cache, now_ms, .. } = *runs;
+        let ExpectedRuns { cache, now, .. } = *runs;
         let size = (cache.agents.len() + cache.frameworks.len()) as u64;
-        self.next_plan_ms = now_ms + PLAN_INTERVAL_MS + size;
-        self.earliest_plan_ms = now_ms + size / 10;
+        self.next_plan = now + PLAN_INTERVAL + Span::from_ms(size);
+        self.earliest_plan = now + Span::from_ms(size / 10);
         let before = std::mem::take(&mut self.units);
         before.iter().for_each(|starved| release(ledger, starved));
         self.overdue_runs.retain(|_, run| {
-            let now = cache.tasks.get(&run.key);
-            now.is_some_and(|now| {
-                now.meta.uid == run.meta.uid
-                    && now.attempt == run.attempt
-                    && !now.state.is_terminal()
+            let current = cache.tasks.get(&run.key);
+            current.is_some_and(|current| {
+                current.meta.uid == run.meta.uid
+                    && current.attempt == run.attempt
+                    && !current.state.is_terminal()
             })
         });
-        let candidates = self.candidates(cache, shares, queue, now_ms);
+        let candidates = self.candidates(cache, shares, queue, now);
         let mut planner = HoldPlanner {
             runs,
             shares,
@@ -206,12 +206,10 @@ impl StarvationHolds {
             work: &mut self.work,
         };
         self.units = planner.hold_for(candidates);
-        let reviews = self.units.iter().map(|starved| starved.review_ms(now_ms));
-        self.due_ms = reviews.chain(self.due_ms).min();
+        let reviews = self.units.iter().map(|starved| starved.review_at(now));
+        self.due_at = reviews.chain(self.due_at).min();
         let same = |(a, b): (&StarvedUnit, &StarvedUnit)| {
-            a.task() == b.task()
-                && a.agents == b.agents
-                && a.start_ms.is_some() == b.start_ms.is_some()
+            a.task() == b.task() && a.agents == b.agents && a.start.is_some() == b.start.is_some()
         };
         self.has_changed |=
             before.len() != self.units.len() || !before.iter().zip(&self.units).all(same);
@@ -225,10 +223,10 @@ impl StarvationHolds {
         cache: &ObjectCache,
         shares: &Shares,
         queue: &SchedulingQueue,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<StarvedUnit> {
         let mut found = Vec::new();
-        self.due_ms = None;
+        self.due_at = None;
         for key in queue.frameworks() {
             let framework = cache.queued_framework(key);
             let Some((framework, pool)) =
@@ -236,56 +234,54 @@ impl StarvationHolds {
             else {
                 continue;
             };
-            let ageing_ms = pool.ageing_ms.filter(|ms| *ms > 0);
-            let wait_ms = ageing_ms.map_or(STARVATION_MS, |ms| ms.min(STARVATION_MS));
-            let mut progress_ms = 0;
-            for (class, since_ms) in queue.first_classes(key, CLASSES_MAX) {
+            let ageing = pool.ageing.filter(|ageing| *ageing > Span::ZERO);
+            let wait = ageing.map_or(STARVED_AFTER, |ageing| ageing.min(STARVED_AFTER));
+            let mut progress_at = UnixMillis::EPOCH;
+            for (class, since) in queue.first_classes(key, CLASSES_MAX) {
                 let Some(unit) = queue.peek_unit(cache, key, class) else {
                     continue;
                 };
-                let due_ms = unit.wait_start_ms().saturating_add(wait_ms);
-                if now_ms < due_ms {
-                    self.due_ms = self.due_ms.into_iter().chain([due_ms]).min();
+                let due_at = unit.wait_start().saturating_add(wait);
+                if now < due_at {
+                    self.due_at = self.due_at.into_iter().chain([due_at]).min();
                     continue;
                 }
-                progress_ms = progress_ms.max(since_ms);
-                let overdue_ms = since_ms + OVERDUE_FACTOR * wait_ms;
-                found.push((progress_ms, framework, unit, overdue_ms, wait_ms));
+                progress_at = progress_at.max(since);
+                let overdue_at = since + wait * OVERDUE_FACTOR;
+                found.push((progress_at, framework, unit, overdue_at, wait));
             }
         }
-        found.sort_by_key(|(progress_ms, ..)| *progress_ms);
-        let candidates =
-            found
-                .into_iter()
-                .filter_map(|(_, framework, unit, overdue_ms, wait_ms)| {
-                    let waited_ms = now_ms - unit.wait_start_ms();
-                    let total = unit.total();
-                    let all = shares.total();
-                    let pools =
-                        SchedulingQueue::candidate_pools(cache, shares, all, framework, &unit);
-                    let pool = pools.first().filter(|pool| {
-                        all.contains(&total) && !shares.is_capped_below(pool, unit.running_count())
-                    })?;
-                    // Which of an external framework's tasks started while overdue is not known.
-                    let is_bounded = framework.scheduler == Scheduler::Builtin
-                        || shares.framework_allocation(&framework.key).is_zero();
-                    Some(StarvedUnit {
-                        contender: queue.contender(shares, &framework.key, pool, &unit),
-                        is_overdue: overdue_ms <= now_ms
-                            && is_bounded
-                            && !self.overdue_runs.contains_key(pool),
-                        unit,
-                        total,
-                        agents: Vec::new(),
-                        start_ms: None,
-                        stuck_ms: None,
-                        backfill_run_ms: waited_ms.max(BACKFILL_RUN_MS),
-                        may_follow: framework.scheduler == Scheduler::Builtin
-                            && waited_ms >= QUEUED_HOLD_FACTOR * wait_ms,
-                        rank: 0,
-                        long_wait_ms: QUEUED_HOLD_FACTOR * wait_ms,
-                    })
-                });
+        found.sort_by_key(|(progress_at, ..)| *progress_at);
+        let candidates = found
+            .into_iter()
+            .filter_map(|(_, framework, unit, overdue_at, wait)| {
+                let waited = now - unit.wait_start();
+                let total = unit.total();
+                let all = shares.total();
+                let pools = SchedulingQueue::candidate_pools(cache, shares, all, framework, &unit);
+                let pool = pools.first().filter(|pool| {
+                    all.contains(&total) && !shares.is_capped_below(pool, unit.running_count())
+                })?;
+                // Which of an external framework's tasks started while overdue is not known.
+                let is_bounded = framework.scheduler == Scheduler::Builtin
+                    || shares.framework_allocation(&framework.key).is_zero();
+                Some(StarvedUnit {
+                    contender: queue.contender(shares, &framework.key, pool, &unit),
+                    is_overdue: overdue_at <= now
+                        && is_bounded
+                        && !self.overdue_runs.contains_key(pool),
+                    unit,
+                    total,
+                    agents: Vec::new(),
+                    start: None,
+                    stuck_at: None,
+                    backfill_duration: waited.max(BACKFILL_RUN),
+                    may_follow: framework.scheduler == Scheduler::Builtin
+                        && waited >= wait * QUEUED_HOLD_FACTOR,
+                    rank: 0,
+                    long_wait: wait * QUEUED_HOLD_FACTOR,
+                })
+            });
         candidates.take(CANDIDATES_MAX).collect()
     }
 
@@ -303,7 +299,7 @@ impl StarvationHolds {
                 self.overdue_runs
                     .insert(starved.contender.pool, Arc::clone(first));
             }
-            self.next_plan_ms = self.earliest_plan_ms;
+            self.next_plan = self.earliest_plan;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::kinds::{Conversion, Launched};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
@@ -11,15 +12,16 @@ use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::placement::OfferedCapacity;
 use crate::queue::TaskClass;
+use crate::time::UnixMillis;
 
 /// The framework, pool and agent that a decline filter applies to.
 pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
 
 /// An offer that has had no response for this long is *unused*.
-const UNUSED_MS: u64 = 5_000;
+const UNUSED_AFTER: Span = Span::from_secs(5);
 
 /// How long an offer is protected.
-const PROTECTED_MS: u64 = 30_000;
+const PROTECTED_FOR: Span = Span::from_secs(30);
 
 /// The allocator's view of an offer's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +71,7 @@ pub struct TrackedOffer {
     /// Whether the offer was made in the current leadership term.
     pub is_current_term: bool,
     /// When the offer was made.
-    pub created_ms: u64,
+    pub created_at: UnixMillis,
     /// Whether it was made for a waiting task, ahead of others. At first it then counts as that task.
     pub is_protected: bool,
     /// Whether tasks were preempted or capacity was held for the offer.
@@ -77,7 +79,7 @@ pub struct TrackedOffer {
     /// If tasks of its own framework may have been preempted for it: the priority of the task that it is for.
     pub(crate) freed_for_priority: Option<i32>,
     /// The part of `resources` that is held or booked for other work, and when that needs it.
-    pub(crate) held: Option<Box<(Resources, u64)>>,
+    pub(crate) held: Option<Box<(Resources, UnixMillis)>>,
     /// The classes of the pending tasks that count on it.
     pub(crate) fitting: Vec<TaskClass>,
     /// How many Mesos tasks it is sized for under its pool's `maxRunning`.
@@ -87,9 +89,9 @@ pub struct TrackedOffer {
     /// The uids of the tasks of such accepts.
     pub(crate) assumed: BTreeSet<String>,
     /// When the decline filter on the rest of the accepted offer expires.
-    pub filter_until_ms: u64,
+    pub filter_until: UnixMillis,
     /// Expiry time.
-    pub expires_ms: u64,
+    pub expires_at: UnixMillis,
     /// Whether to rescind the offer as soon as possible.
     pub must_rescind: bool,
     /// Whether the offer has settled and its deletion has been requested.
@@ -133,7 +135,7 @@ impl TrackedOffer {
             phase: OfferState::Proposed,
             is_draft: false,
             is_current_term: true,
-            created_ms: 0,
+            created_at: UnixMillis::EPOCH,
             is_protected: false,
             was_freed: false,
             freed_for_priority: None,
@@ -142,8 +144,8 @@ impl TrackedOffer {
             task_slots: 0,
             is_reviewed: false,
             assumed: BTreeSet::new(),
-            filter_until_ms: 0,
-            expires_ms: 0,
+            filter_until: UnixMillis::EPOCH,
+            expires_at: UnixMillis::EPOCH,
             must_rescind: false,
             removing: false,
             early_tasks: BTreeMap::new(),
@@ -175,13 +177,13 @@ impl TrackedOffer {
     }
 
     /// Returns from when the offer is unused.
-    pub(crate) const fn unused_ms(&self) -> u64 {
-        self.created_ms + UNUSED_MS
+    pub(crate) fn unused_at(&self) -> UnixMillis {
+        self.created_at + UNUSED_AFTER
     }
 
     /// Whether the offer still counts as a task that is about to start.
-    pub(crate) const fn is_protected_at(&self, now_ms: u64) -> bool {
-        self.is_protected && now_ms < self.created_ms + PROTECTED_MS
+    pub(crate) fn is_protected_at(&self, now: UnixMillis) -> bool {
+        self.is_protected && now < self.created_at + PROTECTED_FOR
     }
 
     /// Whether the allocator has decided to rescind the offer.

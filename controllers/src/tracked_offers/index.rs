@@ -16,6 +16,7 @@ use super::entry::{OfferState, TrackedOffer};
 use crate::ledger::ChargeTarget;
 use crate::model::InternedMap;
 use crate::model::{ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 
 /// All unsettled offers, indexed by agent, framework and launched task.
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ pub struct OfferIndex {
     agents: HashMap<ObjectName, Vec<ObjectKey>>,
     frameworks: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// Expiry times of the outstanding offers.
-    expiries: BTreeSet<(u64, ObjectKey)>,
+    expiries: BTreeSet<(UnixMillis, ObjectKey)>,
 }
 
 impl OfferIndex {
@@ -85,24 +86,24 @@ impl OfferIndex {
         }
         let same_framework = self.frameworks.entry(entry.target.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
-        self.expiries.insert((entry.expires_ms, entry.key.clone()));
+        self.expiries.insert((entry.expires_at, entry.key.clone()));
         self.entries.insert(&entry.key.clone(), entry);
     }
 
     /// Sets an offer's expiry time.
-    pub fn set_expiry(&mut self, key: &ObjectKey, until_ms: u64) {
+    pub fn set_expiry(&mut self, key: &ObjectKey, until: UnixMillis) {
         if let Some(entry) = self.entries.get_mut(key) {
-            self.expiries.remove(&(entry.expires_ms, key.clone()));
-            entry.expires_ms = until_ms;
-            self.expiries.insert((until_ms, key.clone()));
+            self.expiries.remove(&(entry.expires_at, key.clone()));
+            entry.expires_at = until;
+            self.expiries.insert((until, key.clone()));
         }
     }
 
-    /// Returns the offers that have expired by `now_ms`. Each is returned only once.
-    pub(crate) fn pop_expired(&mut self, now_ms: u64) -> Vec<ObjectKey> {
+    /// Returns the offers that have expired by `now`. Each is returned only once.
+    pub(crate) fn pop_expired(&mut self, now: UnixMillis) -> Vec<ObjectKey> {
         let mut ended = Vec::new();
         while let Some((at, _)) = self.expiries.first()
-            && *at <= now_ms
+            && *at <= now
         {
             ended.extend(self.expiries.pop_first().map(|(_, key)| key));
         }
@@ -112,7 +113,7 @@ impl OfferIndex {
     /// Any phase → Closed. Unlinks the offer from the tasks it launched.
     pub fn close(&mut self, key: &ObjectKey) -> Option<&mut TrackedOffer> {
         let entry = self.entries.get_mut(key)?;
-        self.expiries.remove(&(entry.expires_ms, key.clone()));
+        self.expiries.remove(&(entry.expires_at, key.clone()));
         if let OfferState::Accepted(launched) =
             std::mem::replace(&mut entry.phase, OfferState::Closed)
         {
@@ -262,7 +263,7 @@ impl OfferIndex {
 
     /// Returns the time at which the next offer expires.
     #[must_use]
-    pub fn next_ms(&self) -> Option<u64> {
+    pub fn next_wake(&self) -> Option<UnixMillis> {
         self.expiries.first().map(|(at, _)| *at)
     }
 }

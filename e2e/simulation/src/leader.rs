@@ -119,7 +119,7 @@ impl LeaderControllers {
     pub(crate) fn review_launch(&mut self, review: LaunchReview, now_ms: u64) -> LaunchVerdict {
         self.wake_ms[0] = Some(now_ms);
         self.controllers
-            .review_launch(review, self.clock.local_ms(now_ms))
+            .review_launch(review, self.clock.local_ms(now_ms).into())
     }
 
     pub(crate) fn on_update(

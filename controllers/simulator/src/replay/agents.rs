@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use controllers::model::{CachedTask, ObjectKey, ObjectName};
 use controllers::object_cache::ObjectCache;
 use controllers::txn;
+use manifests::duration::Span;
 use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use manifests::resources::Resources;
 use serde_json::{Value, json};
@@ -86,7 +87,7 @@ impl ReplayAgents {
         };
         let state = if task.is_active() {
             Some(MeteredState::Running)
-        } else if task.is_pending() || task.retry_at_ms.is_some() {
+        } else if task.is_pending() || task.retry_at.is_some() {
             Some(MeteredState::Pending)
         } else {
             None
@@ -106,8 +107,8 @@ impl ReplayAgents {
             .duration_ms
             .map(|ms| (ms, PlannedRunEnd::Finished));
         let deadline = task
-            .max_run_ms
-            .map(|ms| (ms, PlannedRunEnd::DeadlineExceeded));
+            .max_run_time
+            .map(|limit| (limit.ms(), PlannedRunEnd::DeadlineExceeded));
         let first = finish.into_iter().chain(deadline).min_by_key(|(ms, _)| *ms);
         if let Some(((ms, end), entry)) = first.zip(self.tracked.get_mut(key)) {
             let end_ms = *entry.end_ms.get_or_insert(now_ms.saturating_add(ms));
@@ -252,7 +253,7 @@ impl ReplayAgents {
         let known = self.profiles.get(&task.key).or(group);
         known.cloned().unwrap_or_else(|| TaskProfile {
             class: task.framework.name.clone(),
-            duration_ms: task.expected_ms,
+            duration_ms: task.expected_duration.map(Span::ms),
         })
     }
 }

@@ -11,6 +11,7 @@ use controllers::effect::{BatchResponse, Effect};
 use controllers::event::Event;
 use controllers::model::{NamespaceContents, ObjectKey, OwnerRef};
 use controllers::object_cache::{ListWatchEvent, WatchedEvent};
+use controllers::time::UnixMillis;
 use manifests::bundle::TransactionOperation;
 use manifests::duration::Span;
 use serde_json::{Value, json};
@@ -190,8 +191,9 @@ impl<'a> ReplayDriver<'a> {
 
         let reservations = self.core.cache.reservations.iter();
         reservations
-            .flat_map(|reservation| [reservation.starts_ms, reservation.expires_ms])
+            .flat_map(|reservation| [reservation.starts_at, reservation.expires_at])
             .flatten()
+            .map(UnixMillis::ms)
             .filter(|at_ms| *at_ms > self.now_ms)
             .min()
     }

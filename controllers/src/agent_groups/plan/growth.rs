@@ -54,7 +54,7 @@ impl<'a> CapacityPlanner<'a> {
                 continue;
             }
             let new = &self.next_slot(at);
-            let fit = new.check(self.cache, wanted, progress.sharing, self.now_ms);
+            let fit = new.check(self.cache, wanted, progress.sharing, self.now);
             if let Err(obstacle) = fit.and_then(|_| self.check_counts(new, wanted.1)) {
                 let shortfalls = wanted.1.resources.fits_in(new.account.total()).err();
                 let shortfall = shortfalls.and_then(|all| Some(all.first()?.to_string()));
@@ -124,7 +124,7 @@ impl<'a> CapacityPlanner<'a> {
                 .on_agent(&slot.agent.name)
                 .all(|offer| offer.may_be_accepted() || offer.charged.is_zero())
                 && slot
-                    .check(self.cache, wanted, sharing, self.now_ms)
+                    .check(self.cache, wanted, sharing, self.now)
                     .is_err_and(is_permanent)
         });
         found.map(|slot| slot.agent.name.clone())

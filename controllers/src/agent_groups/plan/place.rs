@@ -148,10 +148,10 @@ impl<'a> CapacityPlanner<'a> {
             let possible = self.templates.iter().filter(|(group, new)| {
                 let view = &self.views[*group];
                 view.headroom() > 0
-                    && view.failed_ms(self.cache, self.now_ms).is_none()
+                    && view.failed_at(self.cache, self.now).is_none()
                     && self.refusal(*group, wanted.1).is_none()
                     && new
-                        .check(self.cache, wanted, progress.sharing, self.now_ms)
+                        .check(self.cache, wanted, progress.sharing, self.now)
                         .is_ok()
             });
             let possible = possible.map(|(_, new)| &*new.agent);
@@ -187,7 +187,7 @@ impl<'a> CapacityPlanner<'a> {
         let mut bypass = self
             .allocator
             .starvation()
-            .own_bypass(unit, run_time, self.now_ms);
+            .own_bypass(unit, run_time, self.now);
         // What is kept free for a guarantee can move to a new agent.
         bypass.guarantees = true;
         let mut used = Vec::new();
@@ -203,12 +203,7 @@ impl<'a> CapacityPlanner<'a> {
                 .find_slot((member, &request), progress)
                 .or_else(|| self.open_slot((member, &request), progress))?;
             let source = self.slots[at]
-                .check(
-                    self.cache,
-                    (member, &request),
-                    progress.sharing,
-                    self.now_ms,
-                )
+                .check(self.cache, (member, &request), progress.sharing, self.now)
                 .ok()?;
             self.take_slot(at, undo);
             self.slots[at].add(member, &source, progress.sharing);
@@ -273,7 +268,7 @@ impl<'a> CapacityPlanner<'a> {
                 && is_allowed(slot)
                 && self.check_counts(slot, wanted.1).is_ok()
                 && slot
-                    .check(self.cache, wanted, progress.sharing, self.now_ms)
+                    .check(self.cache, wanted, progress.sharing, self.now)
                     .is_ok()
         };
         let found = self.slots[first..]

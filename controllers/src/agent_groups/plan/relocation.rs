@@ -63,7 +63,7 @@ impl CapacityPlanner<'_> {
             SlotOrigin::Starting(group) | SlotOrigin::New(group) => &self.views[group],
         };
         let backoff = view.state.backoff.as_ref();
-        view.failed_ms(self.cache, self.now_ms).is_some()
+        view.failed_at(self.cache, self.now).is_some()
             && backoff.is_some_and(|backoff| backoff.reason != HostProvisioning::HOST_ENDED)
     }
 

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
+
 use super::{ExternalFrameworks, OfferRecipient};
 use crate::allocator::accounts::Accounts;
 use crate::model::{CachedTask, ObjectKey, ObjectName};
@@ -10,9 +12,10 @@ use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, check_fit,
 };
+use crate::time::UnixMillis;
 
 /// After this long, the framework may have other tasks to launch.
-const REFUSAL_MS: u64 = 600_000;
+const REFUSAL_TTL: Span = Span::from_mins(10);
 
 #[derive(Debug)]
 pub(super) enum DroppedLaunch {
@@ -40,7 +43,7 @@ impl ExternalFrameworks {
         task: &Arc<CachedTask>,
         pool: &ObjectName,
         obstacle: &PlacementObstacle,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         let is_mesos = task.mesos.is_some();
         let dropped = if let PlacementObstacle::Booked(..) = obstacle {
@@ -52,7 +55,7 @@ impl ExternalFrameworks {
         } else {
             return;
         };
-        let refusal = (dropped, now_ms + REFUSAL_MS);
+        let refusal = (dropped, now + REFUSAL_TTL);
         self.refused.insert(task.framework.clone(), refusal);
     }
 
@@ -63,14 +66,14 @@ impl ExternalFrameworks {
         accounts: &Accounts,
         to: &OfferRecipient,
         agent: &ObjectName,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
         match self.refused.get(&to.framework.key) {
             // After an overrun booking, the agent is still offered. `round/grant.rs` reduces the
             // amount instead.
             None | Some((DroppedLaunch::Booked, _)) => false,
             Some((DroppedLaunch::Task(task), _)) => {
-                obstacle_on(cache, accounts, agent, &to.pool, task, now_ms)
+                obstacle_on(cache, accounts, agent, &to.pool, task, now)
                     .as_ref()
                     .is_some_and(is_hidden)
             }
@@ -112,7 +115,7 @@ fn obstacle_on(
     agent: &ObjectName,
     pool: &ObjectName,
     task: &Arc<CachedTask>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<PlacementObstacle> {
     let member = ColocatedRequest::new(vec![task], None)?;
     let account = accounts.ledger.account(agent);
@@ -122,5 +125,5 @@ fn obstacle_on(
     };
     let mut request = member.placement(cache, cache.pools.get(pool)?, HoldBypass::NONE);
     request.offered = Some(&offered);
-    check_fit(cache, cache.agents.get(agent)?, account, &request, now_ms).err()
+    check_fit(cache, cache.agents.get(agent)?, account, &request, now).err()
 }

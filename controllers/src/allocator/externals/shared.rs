@@ -10,6 +10,7 @@ use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::placement::may_offer;
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// Maximum number of other frameworks per offer. More competitors cause more failed acceptances.
@@ -23,7 +24,7 @@ impl ExternalFrameworks {
         filters: &DeclineFilters,
         cache: &ObjectCache,
         offer: &TrackedOffer,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ObjectKey> {
         let recipient = &offer.target.framework;
         if !self.sharers.contains(recipient) {
@@ -46,14 +47,14 @@ impl ExternalFrameworks {
                 && cache
                     .pools
                     .get(&offer.pool)
-                    .is_some_and(|pool| may_offer(cache, other, pool, agent, now_ms))
+                    .is_some_and(|pool| may_offer(cache, other, pool, agent, now))
                 && other
                     .demand
                     .requirements
                     .minimums(&offer.pool)
                     .iter()
                     .any(|minimum| offer.resources.contains(minimum))
-                && !filters.blocks_from(&filter_key, source, &offer.resources, now_ms)
+                && !filters.blocks_from(&filter_key, source, &offer.resources, now)
         };
         // Start after the name of the framework that the offer is made to, and wrap around. The
         // list is capped, so this gives every framework a chance to be included.

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::OfferTracker;
@@ -14,9 +15,10 @@ use crate::allocator::externals::ExternalFrameworks;
 use crate::ledger::ChargeOwner;
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectDelta;
+use crate::time::UnixMillis;
 
 /// How long an allowed accept has to commit. Its offer is then rescinded, which settles the outcome.
-const COMMIT_TIMEOUT_MS: u64 = 10_000;
+const COMMIT_TIMEOUT: Span = Span::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct AssumedLaunch {
@@ -59,13 +61,13 @@ impl OfferTracker {
         &mut self,
         externals: &mut ExternalFrameworks,
         key: &ObjectKey,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.set_task_slots(key, 0);
         if let Some(offer) = self.index.get_mut(key).filter(|offer| !offer.is_reviewed) {
             offer.is_reviewed = true;
             externals.record_launch(&offer.target.framework);
-            self.index.set_expiry(key, now_ms + COMMIT_TIMEOUT_MS);
+            self.index.set_expiry(key, now + COMMIT_TIMEOUT);
         }
     }
 

@@ -16,6 +16,7 @@ use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{Booking, ChargeTarget, Ledger, is_within};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 use crate::txn;
 use crate::write_operation::WriteOperation;
@@ -27,7 +28,7 @@ impl OfferTracker {
         recipient: &OfferRecipient,
         target: &ChargeTarget,
         created: &mut Vec<ObjectKey>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> ObjectKey {
         let is_own = |offer: &&TrackedOffer| {
             offer.is_draft
@@ -40,12 +41,12 @@ impl OfferTracker {
         }
 
         let key = self.next_offer_key(&target.framework.namespace);
-        let timeout_ms = recipient.framework.offer_timeout_ms;
-        let timeout_ms = timeout_ms.unwrap_or(self.default_timeout_ms);
+        let timeout = recipient.framework.offer_timeout;
+        let timeout = timeout.unwrap_or(self.default_timeout);
         self.index.insert(TrackedOffer {
             is_draft: true,
-            created_ms: now_ms,
-            expires_ms: now_ms.saturating_add(timeout_ms),
+            created_at: now,
+            expires_at: now.saturating_add(timeout),
             ..TrackedOffer::new(key.clone(), target.clone(), recipient.pool.clone())
         });
         created.push(key.clone());
@@ -75,19 +76,19 @@ impl OfferTracker {
         self.add_task_slots(context, key, more);
     }
 
-    /// Records that `amount` of the offer is only for tasks that leave it by `needed_ms`.
+    /// Records that `amount` of the offer is only for tasks that leave it by `needed_at`.
     pub(crate) fn mark_held(
         &mut self,
         key: &ObjectKey,
         amount: &Resources,
-        needed_ms: Option<u64>,
+        needed_at: Option<UnixMillis>,
     ) {
-        if let Some((offer, needed_ms)) = self.index.get_mut(key).zip(needed_ms) {
-            let (held, at_ms) = &mut **offer
+        if let Some((offer, needed_at)) = self.index.get_mut(key).zip(needed_at) {
+            let (held, at) = &mut **offer
                 .held
-                .get_or_insert_with(|| Box::new((Resources::default(), needed_ms)));
+                .get_or_insert_with(|| Box::new((Resources::default(), needed_at)));
             *held = held.saturating_add(&amount.without_ports());
-            *at_ms = needed_ms.min(*at_ms);
+            *at = needed_at.min(*at);
         }
     }
 
@@ -107,7 +108,7 @@ impl OfferTracker {
             self.mark_held(
                 key,
                 &amount.saturating_sub(&unbooked),
-                Some(first.period.start_ms),
+                Some(first.period.start),
             );
         }
     }
@@ -129,11 +130,11 @@ impl OfferTracker {
         key: &ObjectKey,
         is_contested: bool,
     ) -> Option<QueuedWrite> {
-        let OfferContext { cache, now_ms, .. } = *context;
+        let OfferContext { cache, now, .. } = *context;
         let ledger = &context.accounts.ledger;
         let offer = self.index.get(key)?;
         let target = &offer.target;
-        let sharers = externals.sharers_of(ledger, &self.filters, cache, offer, now_ms);
+        let sharers = externals.sharers_of(ledger, &self.filters, cache, offer, now);
         let framework = cache.frameworks.get(&target.framework);
         let agent = cache.agents.get(&target.agent);
 
@@ -167,9 +168,9 @@ impl OfferTracker {
             } else {
                 Vec::new()
             },
-            maintenance: agent.and_then(|agent| next_unavailability(ledger, agent, now_ms)),
+            maintenance: agent.and_then(|agent| next_unavailability(ledger, agent, now)),
             run_time: Some(cache.run_time_of(&offer.pool)).filter(|run_time| run_time.sets_terms()),
-            expires_at: Some(MicroTime(txn::timestamp(offer.expires_ms))),
+            expires_at: Some(MicroTime(txn::timestamp(offer.expires_at))),
         };
 
         let offer = self.index.get_mut(key)?;
@@ -250,13 +251,17 @@ fn offerable_volumes(
 }
 
 /// Returns the agent's next maintenance window or booking, whichever starts first.
-fn next_unavailability(ledger: &Ledger, agent: &CachedAgent, now_ms: u64) -> Option<Maintenance> {
+fn next_unavailability(
+    ledger: &Ledger,
+    agent: &CachedAgent,
+    now: UnixMillis,
+) -> Option<Maintenance> {
     let first = ledger.account(&agent.name).bookings().first();
     let booked = first.map(|Booking { period, .. }| Maintenance {
-        from: Some(txn::condition_time(period.start_ms)),
-        until: (period.end_ms < u64::MAX).then(|| txn::condition_time(period.end_ms)),
+        from: Some(txn::condition_time(period.start)),
+        until: (period.end < UnixMillis::NEVER).then(|| txn::condition_time(period.end)),
     });
-    let windows = Maintenance::next_window(&agent.maintenance, now_ms).cloned();
+    let windows = Maintenance::next_window(&agent.maintenance, now.ms()).cloned();
     let all = windows.into_iter().chain(booked);
     all.min_by_key(|window| window.from.as_ref().map(|from| from.0))
 }

@@ -4,14 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use crate::ledger::ResourceSource;
 use crate::model::{ObjectKey, ObjectName};
+use crate::time::UnixMillis;
 use crate::tracked_offers::FilterKey;
 
 /// When a filter expires, and what it blocks from which source.
-type DeclineFilter = (u64, (ResourceSource, Resources));
+type DeclineFilter = (UnixMillis, (ResourceSource, Resources));
 
 /// The active decline filters.
 #[derive(Debug, Default)]
@@ -21,7 +23,7 @@ pub(crate) struct DeclineFilters {
     decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
     /// Filters ordered by expiry time. This index exists because every step checks for expired
     /// filters, and there may be one filter per agent and framework.
-    expiries: BTreeSet<(u64, FilterKey)>,
+    expiries: BTreeSet<(UnixMillis, FilterKey)>,
 }
 
 /// After this many consecutive declines, the filter duration doubles with each further decline.
@@ -29,23 +31,23 @@ const DECLINES_BEFORE_BACKOFF: u32 = 16;
 
 /// Cap on the doubled filter duration, because the framework may get new work without reviving
 /// offers. If the framework itself requests a longer duration, that duration applies.
-const BACKOFF_MS_MAX: u64 = 30_000;
+const BACKOFF_MAX: Span = Span::from_secs(30);
 
 impl DeclineFilters {
     /// Records a decline in this pool. Returns the filter duration, given the requested
-    /// `refuse_ms`.
+    /// `refuse_for`.
     pub(super) fn record_decline(
         &mut self,
         framework: &ObjectKey,
         pool: &ObjectName,
-        refuse_ms: u64,
-    ) -> u64 {
+        refuse_for: Span,
+    ) -> Span {
         let streak = self.decline_counts.entry((framework.clone(), pool.clone()));
         let streak = streak.or_default();
         *streak = streak.saturating_add(1);
         let doublings = streak.saturating_sub(DECLINES_BEFORE_BACKOFF).min(16);
-        let grown_ms = refuse_ms.saturating_mul(1 << doublings);
-        refuse_ms.max(grown_ms.min(BACKOFF_MS_MAX))
+        let grown = refuse_for.saturating_mul(1 << doublings);
+        refuse_for.max(grown.min(BACKOFF_MAX))
     }
 
     /// Records an acceptance, which resets the decline count.
@@ -54,13 +56,13 @@ impl DeclineFilters {
             .remove(&(framework.clone(), pool.clone()));
     }
 
-    /// Adds a filter that blocks any subset of `resources` until `until_ms`.
+    /// Adds a filter that blocks any subset of `resources` until `until`.
     pub(super) fn add(
         &mut self,
         key: FilterKey,
         source: &ResourceSource,
         resources: Resources,
-        until_ms: u64,
+        until: UnixMillis,
     ) {
         if resources.is_zero() {
             return;
@@ -69,10 +71,10 @@ impl DeclineFilters {
 
         // Drop the filters that the new one makes redundant: same source, no more resources, no
         // later expiry.
-        entries.retain(|(until, (from, old))| {
-            *until > until_ms || from != source || !covers(&resources, 0, old)
+        entries.retain(|(old_until, (from, old))| {
+            *old_until > until || from != source || !covers(&resources, 0, old)
         });
-        entries.push((until_ms, (source.clone(), resources)));
+        entries.push((until, (source.clone(), resources)));
         self.put(key, entries);
     }
 
@@ -94,8 +96,8 @@ impl DeclineFilters {
 
     /// Whether a filter blocks an offer of these unreserved resources.
     #[must_use]
-    pub(crate) fn blocks(&self, to: &FilterKey, resources: &Resources, now_ms: u64) -> bool {
-        self.blocks_from(to, &None, resources, now_ms)
+    pub(crate) fn blocks(&self, to: &FilterKey, resources: &Resources, now: UnixMillis) -> bool {
+        self.blocks_from(to, &None, resources, now)
     }
 
     /// Whether a filter blocks an offer of these resources from `source`. A decline says nothing about the
@@ -105,23 +107,23 @@ impl DeclineFilters {
         to: &FilterKey,
         source: &ResourceSource,
         resources: &Resources,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> bool {
         let live = self
             .entries
             .get(to)
             .into_iter()
             .flatten()
-            .filter(|(until, _)| *until > now_ms);
+            .filter(|(until, _)| *until > now);
         let mut live = live.map(|(_, declined)| declined);
         let others = live.clone().filter(|(from, _)| from != source);
         let other_ports = others.map(|(_, old)| old.ports().count()).sum();
         live.any(|(from, old)| from == source && covers(old, other_ports, resources))
     }
 
-    /// Whether the framework has a filter that lasts beyond `then_ms`.
+    /// Whether the framework has a filter that lasts beyond `then`.
     #[must_use]
-    pub(crate) fn any_lasts_beyond(&self, framework: &ObjectKey, then_ms: u64) -> bool {
+    pub(crate) fn any_lasts_beyond(&self, framework: &ObjectKey, then: UnixMillis) -> bool {
         let first = (
             framework.clone(),
             ObjectName::from(""),
@@ -129,7 +131,7 @@ impl DeclineFilters {
         );
         let entries = self.entries.range(first..);
         let mut own = entries.take_while(|((owner, ..), _)| owner == framework);
-        own.any(|(_, declined)| declined.iter().any(|(until, _)| *until > then_ms))
+        own.any(|(_, declined)| declined.iter().any(|(until, _)| *until > then))
     }
 
     /// Clears the framework's filters (Mesos's REVIVE call).
@@ -159,16 +161,11 @@ impl DeclineFilters {
     }
 
     /// Removes expired filters and returns their keys.
-    pub(super) fn expire(&mut self, now_ms: u64) -> Vec<FilterKey> {
+    pub(super) fn expire(&mut self, now: UnixMillis) -> Vec<FilterKey> {
         let mut expired = Vec::new();
-        while let Some((_, to)) = self
-            .expiries
-            .first()
-            .filter(|(at, _)| *at <= now_ms)
-            .cloned()
-        {
+        while let Some((_, to)) = self.expiries.first().filter(|(at, _)| *at <= now).cloned() {
             let mut entries = self.take(&to);
-            entries.retain(|(until, _)| *until > now_ms);
+            entries.retain(|(until, _)| *until > now);
             self.put(to.clone(), entries);
             expired.push(to);
         }
@@ -176,7 +173,7 @@ impl DeclineFilters {
     }
 
     /// Returns the time at which the next filter expires.
-    pub(super) fn next_ms(&self) -> Option<u64> {
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
         self.expiries.first().map(|(at, _)| *at)
     }
 }
@@ -208,7 +205,12 @@ mod tests {
             )
         };
         let mut filters = DeclineFilters::default();
-        filters.add(to("p"), &None, resources("cpus=4;ports=[1-3]"), 5_000);
+        filters.add(
+            to("p"),
+            &None,
+            resources("cpus=4;ports=[1-3]"),
+            UnixMillis::from_ms(5_000),
+        );
         for (pool, offered, now_ms, blocked) in [
             ("p", "cpus=4", 0, true),
             ("p", "cpus=3", 4_999, true),
@@ -219,15 +221,15 @@ mod tests {
             ("q", "cpus=4", 0, false),
         ] {
             assert_eq!(
-                filters.blocks(&to(pool), &resources(offered), now_ms),
+                filters.blocks(&to(pool), &resources(offered), UnixMillis::from_ms(now_ms)),
                 blocked,
                 "{pool} {offered} {now_ms}"
             );
         }
-        assert_eq!(filters.next_ms(), Some(5_000));
-        assert_eq!(filters.expire(4_999), []);
-        assert_eq!(filters.expire(5_000), [to("p")]);
-        assert_eq!(filters.next_ms(), None);
+        assert_eq!(filters.next_wake(), Some(UnixMillis::from_ms(5_000)));
+        assert_eq!(filters.expire(UnixMillis::from_ms(4_999)), []);
+        assert_eq!(filters.expire(UnixMillis::from_ms(5_000)), [to("p")]);
+        assert_eq!(filters.next_wake(), None);
     }
 
     #[test]
@@ -237,16 +239,20 @@ mod tests {
         let mut filters = DeclineFilters::default();
         let mut times = Vec::new();
         for _ in 0..DECLINES_BEFORE_BACKOFF + 4 {
-            times.push(filters.record_decline(&framework, &pool, 5_000));
+            times.push(filters.record_decline(&framework, &pool, Span::from_secs(5)));
         }
-        let tail: Vec<u64> = times.split_off(usize::try_from(DECLINES_BEFORE_BACKOFF).unwrap() - 1);
-        assert_eq!(tail, [5_000, 10_000, 20_000, 30_000, 30_000]);
+        let tail: Vec<Span> =
+            times.split_off(usize::try_from(DECLINES_BEFORE_BACKOFF).unwrap() - 1);
+        assert_eq!(tail, [5, 10, 20, 30, 30].map(Span::from_secs));
         assert_eq!(
-            filters.record_decline(&framework, &pool, 60_000),
-            60_000,
+            filters.record_decline(&framework, &pool, Span::from_secs(60)),
+            Span::from_secs(60),
             "its own word"
         );
         filters.record_accept(&framework, &pool);
-        assert_eq!(filters.record_decline(&framework, &pool, 5_000), 5_000);
+        assert_eq!(
+            filters.record_decline(&framework, &pool, Span::from_secs(5)),
+            Span::from_secs(5)
+        );
     }
 }

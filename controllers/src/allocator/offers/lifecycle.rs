@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::kinds::{OfferOutcome, OfferPhase};
 use manifests::resources::Resources;
 
@@ -12,13 +13,14 @@ use crate::effect::{QueuedWrite, WriteTag};
 use crate::ledger::ChargeTarget;
 use crate::model::{CachedOffer, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferState, TrackedOffer};
 use crate::txn;
 
 /// Minimum duration of the decline filter for an unused offer. It gives other frameworks a turn,
 /// and keeps a framework that declines everything from causing a busy loop. Mesos's filters also
 /// last at least one second.
-pub(super) const MIN_FILTER_MS: u64 = 1_000;
+pub(super) const MIN_FILTER: Span = Span::from_secs(1);
 
 impl OfferTracker {
     /// Whether this is a late watch event for one of this run's offers that is already finished.
@@ -112,8 +114,8 @@ impl OfferTracker {
             // An accept that uses nothing is a decline, and gets the minimum filter. Otherwise the
             // rest of the offer is filtered only for as long as the framework asks.
             let is_unused = launched.is_empty() && tracked.conversions.is_empty();
-            let min_ms = if is_unused { MIN_FILTER_MS } else { 0 };
-            let until = context.now_ms.saturating_add(offer.refuse_ms.max(min_ms));
+            let min = if is_unused { MIN_FILTER } else { Span::ZERO };
+            let until = context.now.saturating_add(offer.refuse_for.max(min));
             let filter_key = tracked.filter_key();
             if !is_unused {
                 self.filters.record_accept(&filter_key.0, &tracked.pool);
@@ -124,14 +126,14 @@ impl OfferTracker {
                 tracked.remainder(context.cache),
                 until,
             );
-            tracked.filter_until_ms = until;
+            tracked.filter_until = until;
 
             let outcome = if is_unused {
                 OfferOutcome::Declined
             } else {
                 OfferOutcome::Accepted
             };
-            self.record_outcome(context.demands, key, outcome, until, context.now_ms);
+            self.record_outcome(context.demands, key, outcome, until, context.now);
         }
         touched
             .iter()
@@ -173,11 +175,11 @@ impl OfferTracker {
         offer: &CachedOffer,
     ) -> Vec<QueuedWrite> {
         if let Some(tracked) = self.index.get(&offer.key) {
-            let refuse_ms = offer.refuse_ms.max(MIN_FILTER_MS);
-            let refuse_ms =
+            let refuse_for = offer.refuse_for.max(MIN_FILTER);
+            let refuse_for =
                 self.filters
-                    .record_decline(&tracked.target.framework, &tracked.pool, refuse_ms);
-            let until = context.now_ms.saturating_add(refuse_ms);
+                    .record_decline(&tracked.target.framework, &tracked.pool, refuse_for);
+            let until = context.now.saturating_add(refuse_for);
             self.filters.add(
                 tracked.filter_key(),
                 &tracked.target.source,
@@ -189,7 +191,7 @@ impl OfferTracker {
                 &offer.key,
                 OfferOutcome::Declined,
                 until,
-                context.now_ms,
+                context.now,
             );
         }
         self.discard(context.accounts, &offer.key)
@@ -213,13 +215,13 @@ impl OfferTracker {
         demands: &mut Demands,
         key: &ObjectKey,
         outcome: OfferOutcome,
-        filter_until_ms: u64,
-        now_ms: u64,
+        filter_until: UnixMillis,
+        now: UnixMillis,
     ) {
         if let Some(offer) = self.index.get(key)
             && let Some(history) = demands.history(offer.framework())
         {
-            history.record_outcome(offer, outcome, filter_until_ms, now_ms);
+            history.record_outcome(offer, outcome, filter_until, now);
         }
     }
 
@@ -249,9 +251,9 @@ impl OfferTracker {
     }
 
     /// Retries the rejected deletions whose backoff has expired.
-    pub(super) fn retry_removals(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
+    pub(super) fn retry_removals(&mut self, now: UnixMillis) -> Vec<QueuedWrite> {
         let unremoved = std::mem::take(&mut self.removal_retries).into_iter();
-        let (due, later): (BTreeMap<_, _>, _) = unremoved.partition(|(_, at_ms)| *at_ms <= now_ms);
+        let (due, later): (BTreeMap<_, _>, _) = unremoved.partition(|(_, at)| *at <= now);
         self.removal_retries = later;
         let left = due.keys().filter_map(|key| self.index.get(key));
         left.map(delete_write).collect()

@@ -1,12 +1,13 @@
 //! Handles the results of writes that create, rescind or delete offers.
 
 use super::OfferTracker;
-use super::lifecycle::MIN_FILTER_MS;
+use super::lifecycle::MIN_FILTER;
 use crate::allocator::accounts::Accounts;
 use crate::allocator::externals::ExternalFrameworks;
 use crate::effect::{QueuedWrite, WriteOutcome};
 use crate::model::{ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 use crate::tracked_offers::OfferState;
 
 const HTTP_NOT_FOUND: u16 = 404;
@@ -19,7 +20,7 @@ impl OfferTracker {
         externals: &mut ExternalFrameworks,
         key: &ObjectKey,
         result: &WriteOutcome,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<QueuedWrite> {
         match result {
             Ok(objects) => {
@@ -35,7 +36,7 @@ impl OfferTracker {
                 let Some(offer) = self.index.get(key) else {
                     return Vec::new();
                 };
-                externals.on_offer_rejected(&offer.target.framework, now_ms);
+                externals.on_offer_rejected(&offer.target.framework, now);
                 self.close_offer(accounts, key);
                 self.index.remove(key);
                 Vec::new()
@@ -51,7 +52,7 @@ impl OfferTracker {
         cache: &ObjectCache,
         key: &ObjectKey,
         result: &WriteOutcome,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ObjectName> {
         let offer = self.index.get_mut(key)?;
         if offer.phase != OfferState::Rescinding {
@@ -67,7 +68,7 @@ impl OfferTracker {
             // rescind is retried.
             offer.phase = OfferState::Open;
             offer.must_rescind = false;
-            self.index.set_expiry(key, now_ms + MIN_FILTER_MS);
+            self.index.set_expiry(key, now + MIN_FILTER);
         }
         Some(agent)
     }
@@ -80,11 +81,10 @@ impl OfferTracker {
         cache: &ObjectCache,
         key: &ObjectKey,
         result: &WriteOutcome,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         if !is_deleted(result) {
-            self.removal_retries
-                .insert(key.clone(), now_ms + MIN_FILTER_MS);
+            self.removal_retries.insert(key.clone(), now + MIN_FILTER);
         } else {
             self.close_offer(accounts, key);
             self.drop_if_deleted(cache, key);

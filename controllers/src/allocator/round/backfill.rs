@@ -9,6 +9,7 @@ use crate::ledger::{SoftHold, SoftHoldOwner};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::placement::HoldBypass;
 use crate::queue::SchedulingUnit;
+use crate::time::UnixMillis;
 
 /// The number of tasks behind the first of a class that are considered for backfill.
 const DEPTH_MAX: usize = 100;
@@ -22,8 +23,8 @@ impl AllocationRound<'_> {
             return Some(next);
         };
 
-        let is_backfilling = starved.start_ms.is_some()
-            && self.now_ms.saturating_sub(next.wait_start_ms()) < starved.long_wait_ms
+        let is_backfilling = starved.start.is_some()
+            && self.now.saturating_since(next.wait_start()) < starved.long_wait
             && self
                 .queue
                 .is_ahead(framework, &starved.unit.class, &next.class);
@@ -44,8 +45,8 @@ impl AllocationRound<'_> {
         if !self.allocator.allows_backfill() {
             return false;
         }
-        let length = |unit: &SchedulingUnit| unit.tasks.first()?.run_ms();
-        let Some(mut shortest_ms) = length(first) else {
+        let length = |unit: &SchedulingUnit| unit.tasks.first()?.run_duration();
+        let Some(mut shortest) = length(first) else {
             return false;
         };
 
@@ -56,10 +57,10 @@ impl AllocationRound<'_> {
             .peek_units(self.cache, &framework.key, &first.class);
         let mut shorter = Vec::new();
         for unit in later.skip(1).take(DEPTH_MAX) {
-            if let Some(run_ms) = length(&unit)
-                && run_ms < shortest_ms
+            if let Some(run_duration) = length(&unit)
+                && run_duration < shortest
             {
-                shortest_ms = run_ms;
+                shortest = run_duration;
                 shorter.push(unit);
             }
         }
@@ -70,7 +71,7 @@ impl AllocationRound<'_> {
 
     /// Records the terms in the pending bindings of a unit that has just been placed.
     pub(super) fn record_terms(&mut self, context: &BindContext<'_>) {
-        let backfill_until = self.backfill_until_ms(context);
+        let backfill_until = self.backfill_until(context);
         for task in &context.unit.tasks {
             let terms = self.cache.run_terms(context.pool, task, backfill_until);
             self.allocator.pending_bindings.set_terms(&task.key, terms);
@@ -78,7 +79,7 @@ impl AllocationRound<'_> {
     }
 
     /// Returns when the capacity that the placed unit has taken is needed, or `None` if it could stay.
-    pub(super) fn backfill_until_ms(&self, context: &BindContext<'_>) -> Option<u64> {
+    pub(super) fn backfill_until(&self, context: &BindContext<'_>) -> Option<UnixMillis> {
         let starvation = self.allocator.holds.starvation();
         let shares = self.allocator.shares();
         if !self.allocator.allows_backfill() {
@@ -91,22 +92,22 @@ impl AllocationRound<'_> {
         // sets no deadline.
         let by_right = match context.cause {
             PlacementCause::Order => {
-                starvation.bypass((self.cache, shares, self.queue), pool, unit, self.now_ms)
+                starvation.bypass((self.cache, shares, self.queue), pool, unit, self.now)
             }
             PlacementCause::Nomination | PlacementCause::Preemption => context.bypass.clone(),
         };
         let bypass = HoldBypass {
-            delays_ms: context.bypass.delays_ms,
+            delays_by: context.bypass.delays_by,
             starved: [by_right.starved, context.bypass.starved.clone()].concat(),
             ..HoldBypass::default()
         };
         let tasks = unit.tasks.iter();
-        let on_agents = tasks.filter_map(|task| self.needed_on_agent_ms(task, &bypass));
-        on_agents.chain(context.limit_needed_ms).min()
+        let on_agents = tasks.filter_map(|task| self.needed_on_agent(task, &bypass));
+        on_agents.chain(context.limit_needed_at).min()
     }
 
     /// Returns the first time at which a hold or booking lacks what the placed task has taken.
-    fn needed_on_agent_ms(&self, task: &CachedTask, bypass: &HoldBypass) -> Option<u64> {
+    fn needed_on_agent(&self, task: &CachedTask, bypass: &HoldBypass) -> Option<UnixMillis> {
         let binding = self.allocator.pending_bindings.get(&task.key)?;
         let account = self
             .allocator
@@ -138,9 +139,9 @@ impl AllocationRound<'_> {
         }
 
         let times = holds.filter_map(|hold| {
-            bypass.may_stay_until_ms(hold.backfill_until_ms, hold.backfill_run_ms, self.now_ms)
+            bypass.may_stay_until(hold.backfill_until, hold.backfill_duration, self.now)
         });
-        let times = times.chain(bookings.iter().map(|booking| booking.period.start_ms));
+        let times = times.chain(bookings.iter().map(|booking| booking.period.start));
         times.min()
     }
 }

@@ -14,6 +14,7 @@ use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectNam
 use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
 use crate::preempt::ReadyNomination;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
 /// Why a scheduling unit (a task or a gang) could not be placed.
@@ -55,7 +56,7 @@ pub(super) struct BindContext<'a> {
     has_headroom: bool,
     pub(super) cause: PlacementCause,
     /// If it takes a part of a limit that is held for a starved unit: when that one needs it.
-    pub(super) limit_needed_ms: Option<u64>,
+    pub(super) limit_needed_at: Option<UnixMillis>,
 }
 
 impl AllocationRound<'_> {
@@ -165,7 +166,7 @@ impl AllocationRound<'_> {
         // keep it out.
         let place = |round: &mut Self, context: &mut BindContext<'_>| {
             let starvation = round.allocator.holds.starvation();
-            context.bypass = starvation.full_bypass(unit, context.run_time, round.now_ms);
+            context.bypass = starvation.full_bypass(unit, context.run_time, round.now);
             context.bypass.guarantees = true;
             context.cause = if nomination.has_victims {
                 PlacementCause::Preemption
@@ -213,12 +214,12 @@ impl AllocationRound<'_> {
             total: &total,
             candidates,
             run_time,
-            limit_needed_ms: None,
+            limit_needed_at: None,
             bypass: self
                 .allocator
                 .holds
                 .starvation()
-                .own_bypass(unit, run_time, self.now_ms),
+                .own_bypass(unit, run_time, self.now),
             cause: PlacementCause::Order,
             has_headroom: !shares.has_unmet_guarantees()
                 || unit.is_critical()
@@ -270,7 +271,7 @@ impl AllocationRound<'_> {
                 (self.cache, &allocator.accounts.shares, self.queue),
                 context.pool,
                 context.unit,
-                self.now_ms,
+                self.now,
             );
             if bypass != context.bypass {
                 context.bypass = bypass;
@@ -329,16 +330,12 @@ impl AllocationRound<'_> {
         // to learn by when it must be gone.
         if !starvation.units().is_empty() {
             let never_ending = HoldBypass {
-                ends_ms: None,
-                delays_ms: None,
+                ends_at: None,
+                delays_by: None,
                 ..context.bypass.clone()
             };
-            context.limit_needed_ms = holder(&never_ending).and_then(|starved| {
-                (context.bypass).may_stay_until_ms(
-                    starved.start_ms,
-                    starved.backfill_run_ms,
-                    self.now_ms,
-                )
+            context.limit_needed_at = holder(&never_ending).and_then(|starved| {
+                (context.bypass).may_stay_until(starved.start, starved.backfill_duration, self.now)
             });
         }
         self.place_gang(context)
@@ -468,7 +465,7 @@ impl AllocationRound<'_> {
             &self.allocator.accounts.ledger,
             request,
             Some(&agents),
-            self.now_ms,
+            self.now,
         );
         found
             .map(Into::into)
@@ -504,7 +501,7 @@ impl AllocationRound<'_> {
             target,
             amount,
             chosen.displaced.clone(),
-            self.now_ms,
+            self.now,
         );
     }
 }

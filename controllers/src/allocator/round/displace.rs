@@ -60,7 +60,7 @@ impl AllocationRound<'_> {
     ) -> Option<ChosenAgent> {
         let ledger = self.allocator.ledger();
         if !self.may_displace(context) {
-            return choose(self.cache, ledger, request, among, self.now_ms).map(Into::into);
+            return choose(self.cache, ledger, request, among, self.now).map(Into::into);
         }
 
         // `search` finds the best agent as if all offers up to a cost were free.
@@ -76,7 +76,7 @@ impl AllocationRound<'_> {
                 TrackedOffer::account_without(ledger.account(agent), offers)
             };
             let found =
-                choose_without_offers(self.cache, ledger, request, among, &without, self.now_ms);
+                choose_without_offers(self.cache, ledger, request, among, &without, self.now);
             Some((max, found?))
         };
 
@@ -200,7 +200,7 @@ impl AllocationRound<'_> {
             };
             let cost = if offer.is_withdrawn() {
                 DisplacementCost::Nothing
-            } else if offer.is_protected_at(self.now_ms) {
+            } else if offer.is_protected_at(self.now) {
                 // The offer was made for a waiting task. It stays if capacity was freed for it, or
                 // if the agent is contended. Otherwise a slow scheduler would lose it again and
                 // again.
@@ -209,7 +209,7 @@ impl AllocationRound<'_> {
                     return None;
                 }
                 DisplacementCost::Preference
-            } else if offer.unused_ms() <= self.now_ms {
+            } else if offer.unused_at() <= self.now {
                 // The framework has not responded for seconds, and probably has no use for it.
                 DisplacementCost::Nothing
             } else if allocator.demands.has_launched(theirs) {
@@ -237,7 +237,7 @@ impl AllocationRound<'_> {
             {
                 allocator
                     .contention
-                    .record_binding(&binding.target.agent, self.now_ms);
+                    .record_binding(&binding.target.agent, self.now);
             }
             self.writes
                 .push(allocator.pending_bindings.binding_write(tasks));
@@ -250,7 +250,7 @@ impl AllocationRound<'_> {
                 .filter(|offer| !offer.is_withdrawn())
                 .map(|offer| &offer.target.agent),
         ) {
-            allocator.contention.record_displacement(agent, self.now_ms);
+            allocator.contention.record_displacement(agent, self.now);
         }
         self.writes.extend(allocator.rescind_all(displaced));
     }

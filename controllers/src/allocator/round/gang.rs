@@ -91,7 +91,7 @@ impl<'a> AllocationRound<'a> {
                 free.push(context.bypass.leave(account, pool, &account.free(&None)));
                 PackingSlot::new(agent, sum_scalars(&free), members, |member| {
                     let request = member.placement(self.cache, context.pool, &context.bypass);
-                    check_fit(self.cache, agent, account, &request, self.now_ms).is_ok()
+                    check_fit(self.cache, agent, account, &request, self.now).is_ok()
                 })
             });
         slots.take(count).collect()

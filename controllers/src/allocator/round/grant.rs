@@ -10,8 +10,7 @@ use super::AllocationRound;
 use crate::allocator::externals::OfferRecipient;
 use crate::ledger::{ChargeTarget, ResourceSource, self_and_ancestors};
 use crate::model::{
-    CachedAgent, CachedFramework, ObjectName, ReservedParts, is_offerable, offer_limit_ms,
-    offer_stay_ms,
+    CachedAgent, CachedFramework, ObjectName, ReservedParts, is_offerable, offer_limit, offer_stay,
 };
 use crate::placement::may_offer;
 use crate::tracked_offers::size::{cap_to_demand, remaining_demand};
@@ -126,7 +125,7 @@ impl AllocationRound<'_> {
                 continue;
             };
             let agent = self.cache.agents.get(&name).filter(|agent| {
-                may_offer(self.cache, &to.framework, pool, agent, self.now_ms)
+                may_offer(self.cache, &to.framework, pool, agent, self.now)
                     && !self.would_refuse_again(to, &name)
             });
             if agent.is_some_and(|agent| {
@@ -353,11 +352,10 @@ impl AllocationRound<'_> {
                         .allocator
                         .externals
                         .overruns_bookings(&to.framework.key);
-                let stay_ms = offer_stay_ms(is_unlimited, self.cache.run_time_of(&to.pool));
-                let leaves_ms = Some(self.now_ms.saturating_add(stay_ms));
-                let limit_ms =
-                    offer_limit_ms(to.framework.is_mesos, self.cache.run_time_of(&to.pool));
-                let bypass = starvation.offer_bypass(shares, &contender, leaves_ms, limit_ms);
+                let stay = offer_stay(is_unlimited, self.cache.run_time_of(&to.pool));
+                let leaves_at = Some(self.now.saturating_add(stay));
+                let limit = offer_limit(to.framework.is_mesos, self.cache.run_time_of(&to.pool));
+                let bypass = starvation.offer_bypass(shares, &contender, leaves_at, limit);
                 Resources::min(&amount, &bypass.leave(account, &to.pool, &free))
             });
             let spare = shares.clamp_to_guarantees(
@@ -395,7 +393,7 @@ impl AllocationRound<'_> {
             target.agent.clone(),
         );
         let filters = self.allocator.offers.filters();
-        filters.blocks_from(&filter_key, &target.source, amount, self.now_ms)
+        filters.blocks_from(&filter_key, &target.source, amount, self.now)
     }
 }
 

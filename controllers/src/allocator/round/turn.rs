@@ -41,7 +41,7 @@ impl AllocationRound<'_> {
         let mut fits = false;
         let dry_run = |round: &mut Self, context: &mut BindContext<'_>| {
             let starvation = round.allocator.holds.starvation();
-            context.bypass = starvation.full_bypass(&unit, context.run_time, round.now_ms);
+            context.bypass = starvation.full_bypass(&unit, context.run_time, round.now);
             context.bypass.guarantees = true;
             round.place_gang(context)?;
             round.roll_back(context);

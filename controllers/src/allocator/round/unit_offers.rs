@@ -79,7 +79,7 @@ impl AllocationRound<'_> {
 
     /// Turns the pending bindings of an external framework's unit into offers.
     pub(super) fn offer_for_unit(&mut self, context: &BindContext<'_>) -> Result<(), BindFailure> {
-        let needed_ms = self.backfill_until_ms(context);
+        let needed_at = self.backfill_until(context);
         let parts = self.take_bindings(context);
         let framework = self.cache.frameworks.get(&context.framework.key);
         let to = OfferRecipient {
@@ -111,7 +111,7 @@ impl AllocationRound<'_> {
         for (target, amount) in parts {
             let key = self.offer_part(&to, target, &amount);
             self.mark_for_unit(&key, context);
-            self.allocator.offers.mark_held(&key, &amount, needed_ms);
+            self.allocator.offers.mark_held(&key, &amount, needed_at);
             if is_guessed {
                 self.guessed.push((key, to.clone()));
             }

@@ -145,7 +145,7 @@ async fn clock_step_restarts_the_run_with_the_new_time() {
     let shutdown = CancellationToken::new();
     let run = run_once(
         &options,
-        MonotonicClock::ahead_of_wall_clock(7_200_000),
+        MonotonicClock::ahead_of_wall_clock(Span::from_ms(7_200_000)),
         &shutdown,
     );
     let end = tokio::time::timeout(Duration::from_secs(20), run).await;

@@ -1,15 +1,17 @@
 //! Writes explanations to the status of pending tasks, within the write budget of one pass.
 
+use manifests::duration::Span;
 use manifests::explain::{Cause, Explanation};
 use serde_json::json;
 
-use super::{ExplainContext, Explainer, INITIAL_DELAY_MS, STEPS_MAX};
+use super::{ExplainContext, Explainer, INITIAL_DELAY, STEPS_MAX};
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::explain::class_explanations::ClassKey;
 use crate::explain::reasons;
 use crate::explain::summary::single_cause;
 use crate::model::{CachedTask, ObjectKey};
 use crate::queue::QueuePosition;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Maximum number of explanations written per pass. This amounts to 200 writes per second.
@@ -20,14 +22,14 @@ const WRITES_MAX: usize = 50;
 const IN_FLIGHT_MAX: usize = 500;
 
 /// Delay before a written explanation is verified, since the write may have been rejected.
-const VERIFY_DELAY_MS: u64 = 10_000;
+const VERIFY_DELAY: Span = Span::from_secs(10);
 
 impl Explainer {
     /// Examines the tasks whose expected start has changed.
-    pub(crate) fn on_new_starts(&mut self, tasks: &[ObjectKey], now_ms: u64) {
+    pub(crate) fn on_new_starts(&mut self, tasks: &[ObjectKey], now: UnixMillis) {
         for task in tasks {
             self.invalidate();
-            self.schedule_visit(task, now_ms);
+            self.schedule_visit(task, now);
         }
     }
 
@@ -76,7 +78,7 @@ impl Explainer {
                 task.filter(|task| task.explanation_hash != Some(explanation.fingerprint()))
             {
                 self.send(task, &explanation, writes);
-                self.schedule_visit(&key, view.now_ms + VERIFY_DELAY_MS);
+                self.schedule_visit(&key, view.now + VERIFY_DELAY);
             }
         }
     }
@@ -123,9 +125,9 @@ impl Explainer {
             );
             if stays && !self.in_flight.contains(&key) {
                 self.send(task, own.as_ref().unwrap_or(&*explanation.text), writes);
-                self.schedule_visit(&key, view.now_ms + VERIFY_DELAY_MS);
+                self.schedule_visit(&key, view.now + VERIFY_DELAY);
             } else {
-                self.schedule_visit(&key, view.now_ms + INITIAL_DELAY_MS);
+                self.schedule_visit(&key, view.now + INITIAL_DELAY);
             }
         }
     }

@@ -14,11 +14,12 @@ use manifests::lifecycle;
 use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::{ResourceList, Resources};
 
-use super::{allows_consolidation, exact_resources, key, meta, reserved_parts, unsigned_ms};
+use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
 use crate::model::{
     Cacheable, CachedPodSettings, CachedRunTerms, CachedTask, Dependant, MesosAckState, ObjectKey,
     ObjectName, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
 };
+use crate::time::UnixMillis;
 
 /// Extracts a task's placement rules; most tasks have none. The task's labels are added to the
 /// rules later, once it is known which labels affect placement.
@@ -114,7 +115,7 @@ fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
     let finished = status.finished_at.as_ref();
     MesosAckState {
         all_acked: status.updates.is_empty(),
-        finished_ms: finished.map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
+        finished_at: finished.map_or(UnixMillis::EPOCH, |time| UnixMillis::from_timestamp(time.0)),
     }
 }
 
@@ -134,10 +135,10 @@ fn framework_key(task: &ObjectKey, name: &str) -> ObjectKey {
     }
 }
 
-fn max_run_ms(task: &kinds::Task) -> Option<u64> {
+fn max_run_time(task: &kinds::Task) -> Option<Span> {
     let of_pod = task.spec.pod.as_ref().and_then(|pod| pod.active_deadline);
     let limits = task.run_time_limit().into_iter().chain(of_pod);
-    limits.min().map(Span::ms)
+    limits.min()
 }
 
 fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<CachedRunTerms>> {
@@ -152,25 +153,27 @@ fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<C
         .filter(|max| *max != spec.grace_period());
     let wanted = spec.own_time_limit().or(spec.job_deadline());
     let terms = CachedRunTerms {
-        backfill_until_ms: until.map(|t| unsigned_ms(t.0.as_millisecond())),
+        backfill_until: until.map(|time| UnixMillis::from_timestamp(time.0)),
         price_millionths: run.price_millionths.unwrap_or(0).max(0),
-        grace_max_ms: grace_max.map(Span::ms),
+        grace_max,
         wanted_limit: wanted.filter(|wanted| run.max_run_time.is_some_and(|limit| limit < *wanted)),
     };
     (terms != CachedRunTerms::default()).then(|| Box::new(terms))
 }
 
 /// Returns the end of the task's backoff, or else when its last dependency was met.
-fn not_before_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
+fn not_before(status: &kinds::TaskStatus, now: UnixMillis) -> UnixMillis {
     let conditions = status.conditions.iter();
     let met =
         conditions.filter(|condition| DependencyState::of(condition) == Some(DependencyState::Met));
     let met = met
         .filter_map(|condition| condition.last_transition_time.as_ref())
         .max();
-    let met_ms = met.map_or(0, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms));
+    let met_at = met.map_or(UnixMillis::EPOCH, |time| {
+        UnixMillis::from_timestamp(time.0).min(now)
+    });
     let backoff = status.not_before.as_ref();
-    backoff.map_or(met_ms, |t| unsigned_ms(t.0.as_millisecond()))
+    backoff.map_or(met_at, |time| UnixMillis::from_timestamp(time.0))
 }
 
 fn pod_settings(pod: &kinds::PodSettings, status: &kinds::TaskStatus) -> Box<CachedPodSettings> {
@@ -203,20 +206,20 @@ fn join_group(
     Some(key.sibling(&name?))
 }
 
-fn grace_ms(spec: &kinds::TaskSpec) -> Option<u64> {
-    Some(spec.kill_policy.as_ref()?.grace_period?.ms())
+fn grace(spec: &kinds::TaskSpec) -> Option<Span> {
+    spec.kill_policy.as_ref()?.grace_period
 }
 
-fn ended_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
+fn ended_at(status: &kinds::TaskStatus, now: UnixMillis) -> UnixMillis {
     if !status.state.is_terminal() {
-        return 0;
+        return UnixMillis::EPOCH;
     }
-    lifecycle::ended_ms(status, now_ms)
+    UnixMillis::from_ms(lifecycle::ended_ms(status, now.ms()))
 }
 
-fn started_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
+fn started_at(status: &kinds::TaskStatus, now: UnixMillis) -> UnixMillis {
     let started = status.started_at.as_ref().or(status.bound_at.as_ref());
-    started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms))
+    started.map_or(now, |time| UnixMillis::from_timestamp(time.0).min(now))
 }
 
 /// The server removes a Pod's task itself, so the garbage collector must not see that owner.
@@ -255,7 +258,7 @@ impl CommonTaskParts {
 
 impl CachedTask {
     /// Parses a task from which `common` has been taken.
-    fn from_parts(kind: &kinds::Task, common: CommonTaskParts, now_ms: u64) -> Self {
+    fn from_parts(kind: &kinds::Task, common: CommonTaskParts, now: UnixMillis) -> Self {
         let spec = &kind.spec;
         let status = kind
             .status
@@ -264,7 +267,7 @@ impl CachedTask {
         let key = key(&kind.metadata);
         // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
-        let retry_at_ms = lifecycle::should_retry(spec, status, now_ms);
+        let retry_at = lifecycle::should_retry(spec, status, now.ms()).map(UnixMillis::from_ms);
         let reserved = reserved_parts(status.process.iter().flat_map(|run| &run.reserved));
         let reservation = if reserved.is_empty() {
             spec.reservation.as_deref()
@@ -272,11 +275,11 @@ impl CachedTask {
             None
         };
         Self {
-            max_run_ms: max_run_ms(kind),
+            max_run_time: max_run_time(kind),
             terms: run_terms(spec, status),
             dependant: Dependant::of_task(&kind.metadata, spec, status),
-            not_before_ms: not_before_ms(status, now_ms),
-            started_ms: started_ms(status, now_ms),
+            not_before: not_before(status, now),
+            started_at: started_at(status, now),
             mesos: spec.mesos.as_ref().map(|_| mesos_ack_state(status)),
             is_service: spec.is_service(),
             pod: spec.pod.as_deref().map(|pod| pod_settings(pod, status)),
@@ -285,16 +288,17 @@ impl CachedTask {
             allows_consolidation: allows_consolidation(&kind.metadata),
             executor: executor(&key, spec),
             requeued_by: requeue_cause(status),
-            retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
+            retries_now: retry_at.is_some_and(|at| at <= now)
                 && kind.metadata.deletion_timestamp.is_none(),
             bound_resources: bound_resources(spec, status),
             outdated: idle && lifecycle::is_outdated(spec, status),
-            retry_at_ms,
+            retry_at,
             unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(spec),
             waits_for_agent: spec.unreachable.as_ref().is_some_and(|policy| policy.wait),
-            grace_ms: grace_ms(spec),
+            grace: grace(spec),
             retry_base_attempt: lifecycle::retry_count_start(status),
-            capped_backoff_end_ms: lifecycle::overlong_backoff(spec, status, now_ms),
+            capped_backoff_end: lifecycle::overlong_backoff(spec, status, now.ms())
+                .map(UnixMillis::from_ms),
             meta: meta(&kind.metadata),
             framework: framework_key(&key, &spec.framework),
             shape: common.shape,
@@ -303,9 +307,9 @@ impl CachedTask {
             queued_us: kind.queued_us(),
             priority: spec.priority,
             bid: spec.bid.unwrap_or(0.0),
-            expected_ms: spec.expected_duration.map(Span::ms),
-            ttl_ms: spec.ttl_after_finished.map(Span::ms),
-            ended_ms: ended_ms(status, now_ms),
+            expected_duration: spec.expected_duration,
+            ttl: spec.ttl_after_finished,
+            ended_at: ended_at(status, now),
             labels: common.labels,
             restarts: spec.restart_policy != RestartPolicy::Never,
             has_process_status: status.process.is_some(),
@@ -331,9 +335,9 @@ impl CachedTask {
 impl Cacheable for CachedTask {
     type Kind = kinds::Task;
 
-    fn parse(mut kind: kinds::Task, now_ms: u64) -> Self {
+    fn parse(mut kind: kinds::Task, now: UnixMillis) -> Self {
         let common = CommonTaskParts::take(&mut kind);
-        Self::from_parts(&kind, common, now_ms)
+        Self::from_parts(&kind, common, now)
     }
 
     fn intern(&mut self, known: Option<&Self>, shapes: &mut ShapeInterner) {
@@ -371,7 +375,11 @@ mod tests {
                     "status": { "state": state, "reason": lifecycle::SPEC_CHANGED },
                 });
                 let task = serde_json::from_value(task).unwrap();
-                cache.take(ListWatchEvent::Item(Box::new(task)), &mut shapes, 9);
+                cache.take(
+                    ListWatchEvent::Item(Box::new(task)),
+                    &mut shapes,
+                    UnixMillis::from_ms(9),
+                );
             }
             let task = cache.iter().next().unwrap();
             assert_eq!(task.retries_now, keeps, "{states:?}");

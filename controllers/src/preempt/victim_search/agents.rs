@@ -121,8 +121,7 @@ impl<'a> VictimSearch<'a> {
         member: &ColocatedRequest<'_>,
         request: &PlacementRequest<'_>,
     ) -> Option<&'a CachedAgent> {
-        let best =
-            choose(self.cache, self.ledger, request, None, self.now_ms).map(|(agent, _)| agent);
+        let best = choose(self.cache, self.ledger, request, None, self.now).map(|(agent, _)| agent);
         let others = self
             .leaving
             .victims

@@ -32,7 +32,7 @@ impl<'a> VictimSearch<'a> {
         let may_evict = self.budgets.is_some()
             && !request.is_placeholder
             && request.external_framework().is_none();
-        match check_fit(self.cache, agent, account, request, self.now_ms) {
+        match check_fit(self.cache, agent, account, request, self.now) {
             Ok(source) => {
                 return Some(FitAfterEvictions {
                     source,
@@ -47,7 +47,7 @@ impl<'a> VictimSearch<'a> {
             self.is_leaving(draft, task) || chosen.any(|victim| victim.key == task.key)
         });
         let conflicts = Vec::from_iter(leaving.filter(|task| self.policy.wins_anti_affinity(task)));
-        let source = check_capacity(self.cache, agent, account, request, self.now_ms).ok()?;
+        let source = check_capacity(self.cache, agent, account, request, self.now).ok()?;
         self.ledger
             .admits_without(self.cache, &request.shapes, agent, &conflicts)
             .then_some(FitAfterEvictions { source, conflicts })

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::duration::Span;
 use manifests::kinds::PodGang;
 
 use super::{ClassDemand, FrameworkQueue};
@@ -27,7 +28,7 @@ impl FrameworkQueue {
         let equal = heads.take_while(|(_, task)| {
             task.priority == first.priority && task.bid.to_bits() == first.bid.to_bits()
         });
-        let (class, _) = equal.min_by_key(|(_, task)| task.run_ms().unwrap_or(u64::MAX))?;
+        let (class, _) = equal.min_by_key(|(_, task)| task.run_duration().unwrap_or(Span::MAX))?;
         Some(class)
     }
 
@@ -61,7 +62,7 @@ impl FrameworkQueue {
         for class in self.class_queues.keys().cloned().collect::<Vec<_>>() {
             let known = original.class_queues.get(&class);
             self.update_class(&class, |queue| {
-                queue.since_ms = known.map_or(queue.since_ms, |known| known.since_ms);
+                queue.since = known.map_or(queue.since, |known| known.since);
                 queue.demand = ClassDemand::All;
                 queue.unblock();
             });

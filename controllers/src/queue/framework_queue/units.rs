@@ -87,7 +87,7 @@ impl FrameworkQueue {
                 // An evicted gang waits for the members that are still stopping.
                 let returns = |member: &&Arc<CachedTask>| {
                     member.is_pending()
-                        || member.retry_at_ms.is_some()
+                        || member.retry_at.is_some()
                         || member.is_active() && member.is_evicting()
                 };
                 let size = if group.has_started() {

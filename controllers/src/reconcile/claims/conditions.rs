@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::CachedClaim;
 use crate::object_cache::{ObjectCache, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The condition of a claim whose volume is smaller than it requests.
@@ -21,7 +22,7 @@ pub(super) fn update(
     claim: &CachedClaim,
     volume: Option<&VolumeStatus>,
     resizing: Option<String>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<TransactionOperation> {
     let copied = COPIED.map(|kind| {
         let found = volume.and_then(|status| {
@@ -41,7 +42,7 @@ pub(super) fn update(
         .unwrap_or_default();
     let mut after = before.to_vec();
     for (kind, message) in copied.into_iter().chain([(RESIZING, resizing)]) {
-        storage::set_claim_condition(&mut after, kind, message, &txn::condition_time(now_ms));
+        storage::set_claim_condition(&mut after, kind, message, &txn::condition_time(now));
     }
     // Only a task's agent measures the claim, so nobody else would end the condition.
     if is_filling_up(claim) && !cache.users_of(&claim.key).any(|task| task.is_active()) {

@@ -9,13 +9,14 @@ use serde_json::json;
 use super::{CachedClaim, conditions};
 use crate::model::ObjectKey;
 use crate::object_cache::{ObjectCache, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns the next writes for a bound claim.
 pub(super) fn operations(
     cache: &ObjectCache,
     claim: &CachedClaim,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Vec<TransactionOperation> {
     let name = storage::volume_name(&claim.object).unwrap_or_default();
     let Some(volume) = cache.persistent_volumes.get(&ObjectKey::new("", name)) else {
@@ -50,7 +51,7 @@ pub(super) fn operations(
         Some(_) => problem.unwrap_or_else(|| "the volume is being enlarged".to_owned()),
         None => format!("waiting for an administrator to enlarge the PersistentVolume {name}"),
     });
-    conditions::update(cache, claim, status, message, now_ms)
+    conditions::update(cache, claim, status, message, now)
         .into_iter()
         .collect()
 }

@@ -52,7 +52,7 @@ pub(super) fn empty_volume_event(cache: &ObjectCache, claim: &CachedClaim) -> Op
         recovery.restore.as_ref()?;
         let mut agents = cache.agents.iter();
         let agent = agents.find(|agent| {
-            recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_ms)
+            recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_at.ms())
         })?;
         format!(
             "the cluster was restored, and agent {} has not reported its volumes; unless it does so \

@@ -10,6 +10,7 @@ use manifests::resources::Resources;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedPool, ObjectName};
 use crate::reconcile::ReconcileContext;
+use crate::time::UnixMillis;
 use crate::txn;
 
 const GUARANTEED: &str = "Guaranteed";
@@ -26,7 +27,7 @@ impl UnmetGuarantees {
         cluster: &ReconcileContext<'_>,
         pool: &CachedPool,
         waiting: i64,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<Condition> {
         let mut known = pool.status.conditions.iter();
         if pool.guarantees.is_zero() && !known.any(|condition| condition.kind == GUARANTEED) {
@@ -62,7 +63,7 @@ impl UnmetGuarantees {
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message,
-            last_transition_time: Some(txn::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now)),
         })
     }
 }

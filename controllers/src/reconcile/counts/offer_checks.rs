@@ -117,6 +117,7 @@ mod tests {
 
     use super::*;
     use crate::model::Cacheable;
+    use crate::time::UnixMillis;
 
     #[test]
     fn every_framework_is_checked_in_a_large_cluster() {
@@ -127,7 +128,10 @@ mod tests {
                 "metadata": { "name": name, "namespace": "n" },
                 "spec": { "pool": "p", "scheduler": "External" },
             });
-            let framework = CachedFramework::parse(serde_json::from_value(framework).unwrap(), 0);
+            let framework = CachedFramework::parse(
+                serde_json::from_value(framework).unwrap(),
+                UnixMillis::EPOCH,
+            );
             offers.observe(&ObjectDelta {
                 old: None,
                 new: Some(framework.into()),

@@ -1,6 +1,7 @@
 //! The status of a pool: its allocation and counts, and the sums that change with time.
 
 use manifests::condition;
+use manifests::duration::Span;
 use manifests::kinds::ResourcePoolStatus;
 use serde_json::json;
 
@@ -9,19 +10,20 @@ use super::{CountsReconciler, StatusTarget};
 use crate::model::CachedPool;
 use crate::object_cache::ObjectCache;
 use crate::reconcile::{ReconcileContext, ReconcileWrite};
+use crate::time::UnixMillis;
 use crate::txn::{self, merge_patch};
 
 /// A pool's past usage is written with every other change of its status, and by itself at most this
 /// often.
-const USAGE_INTERVAL_MS: u64 = 60_000;
+const USAGE_INTERVAL: Span = Span::from_mins(1);
 
 /// The same for its spending and its weight. A new leader does not charge what was not written.
-const ACCRUAL_INTERVAL_MS: u64 = 10_000;
+const ACCRUAL_INTERVAL: Span = Span::from_secs(10);
 
 impl CountsReconciler {
     /// Marks the pools with a budget or a range of weights, if that is due.
-    pub(super) fn mark_accruing_pools(&mut self, cache: &ObjectCache, now_ms: u64) {
-        if self.accrual_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+    pub(super) fn mark_accruing_pools(&mut self, cache: &ObjectCache, now: UnixMillis) {
+        if self.accrual_at.take_if(|at| *at <= now).is_some() {
             for pool in cache.pools.iter().filter(|pool| accrues(pool)) {
                 self.mark(StatusTarget::Pool(pool.name.clone()));
             }
@@ -33,13 +35,13 @@ impl CountsReconciler {
         cluster: &ReconcileContext<'_>,
         unmet: &UnmetGuarantees,
         pool: &CachedPool,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ReconcileWrite> {
         let shares = cluster.shares;
         let stored = &pool.status;
         let counts = self.task_counts.pool(&pool.name);
         let mut conditions = stored.conditions.clone();
-        let guaranteed = unmet.condition(cluster, pool, counts.waiting, now_ms);
+        let guaranteed = unmet.condition(cluster, pool, counts.waiting, now);
         let changed =
             guaranteed.is_some_and(|guaranteed| condition::set(&mut conditions, guaranteed));
         let status = ResourcePoolStatus {
@@ -54,20 +56,19 @@ impl CountsReconciler {
             let milli = u32::try_from(shares.weight_milli(&pool.name));
             f64::from(milli.unwrap_or(u32::MAX)) / 1_000.0
         });
-        let spending =
-            (pool.budget).map(|budget| cluster.spending.status(&pool.name, budget, now_ms));
+        let spending = (pool.budget).map(|budget| cluster.spending.status(&pool.name, budget, now));
         let has_accrued = (weight, &spending) != (stored.weight, &stored.spending);
         if has_accrued || accrues(pool) && counts.running > 0 {
-            self.accrual_ms.get_or_insert(now_ms + ACCRUAL_INTERVAL_MS);
+            self.accrual_at.get_or_insert(now + ACCRUAL_INTERVAL);
         }
         let is_recent = match &stored.past_usage {
             Some(usage) => {
-                let interval_ms = if has_accrued {
-                    ACCRUAL_INTERVAL_MS
+                let interval = if has_accrued {
+                    ACCRUAL_INTERVAL
                 } else {
-                    USAGE_INTERVAL_MS
+                    USAGE_INTERVAL
                 };
-                usage.at.0 > txn::timestamp(now_ms.saturating_sub(interval_ms))
+                usage.at.0 > txn::timestamp(now.saturating_sub(interval))
             }
             None => !has_accrued,
         };

@@ -8,6 +8,7 @@ use manifests::resources::Resources;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectDelta;
+use crate::time::UnixMillis;
 
 /// Numbers of running and pending tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(super) struct TaskCountIndex {
     /// The resources held by each framework's active tasks.
     used: BTreeMap<ObjectKey, Resources>,
     /// Each framework's pending tasks, ordered by the start of their wait.
-    pending: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
+    pending: BTreeMap<ObjectKey, BTreeSet<(UnixMillis, ObjectKey)>>,
 }
 
 impl TaskCountIndex {
@@ -130,11 +131,10 @@ impl TaskCountIndex {
         self.used.get(key).cloned().unwrap_or_default()
     }
 
-    /// Returns the time at which the framework's longest-pending task started to wait, in Unix
-    /// milliseconds.
-    pub(super) fn pending_since_ms(&self, key: &ObjectKey) -> Option<u64> {
+    /// Returns the time at which the framework's longest-pending task started to wait.
+    pub(super) fn pending_since(&self, key: &ObjectKey) -> Option<UnixMillis> {
         let first = self.pending.get(key)?.first();
-        first.map(|(since_ms, _)| *since_ms)
+        first.map(|(since, _)| *since)
     }
 
     fn update_used(&mut self, task: &CachedTask, add: bool) {
@@ -157,7 +157,7 @@ impl TaskCountIndex {
         if !task.is_pending() {
             return;
         }
-        let one = (task.wait_start_ms(), task.key.clone());
+        let one = (task.wait_start(), task.key.clone());
         let waits = self.pending.entry(task.framework.clone()).or_default();
         if add {
             waits.insert(one);
@@ -222,7 +222,7 @@ fn has_same_counts(old: &CachedTask, new: &CachedTask) -> bool {
         && old.framework == new.framework
         && old.pool == new.pool
         && old.charged_resources() == new.charged_resources()
-        && old.wait_start_ms() == new.wait_start_ms()
+        && old.wait_start() == new.wait_start()
 }
 
 #[cfg(test)]

@@ -3,28 +3,30 @@
 
 use std::collections::BTreeSet;
 
+use manifests::duration::Span;
 use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 use serde_json::json;
 
 use crate::model::ObjectName;
 use crate::object_cache::{ObjectCache, object_ref};
 use crate::reconcile::{ReconcileResult, ReconcileWrite, WorkQueue};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The time in which the successors must be placed. A quota, a pool's limit or the strategy `Recreate`
 /// prevents that, and the host takes no work in the meantime.
-pub(super) const PLACEMENT_TIMEOUT_MS: u64 = 30_000;
+pub(super) const PLACEMENT_TIMEOUT: Span = Span::from_secs(30);
 
 /// The time in which they must then become available: a Deployment's default progress deadline.
-pub(super) const AVAILABILITY_TIMEOUT_MS: u64 = 600_000;
+pub(super) const AVAILABILITY_TIMEOUT: Span = Span::from_mins(10);
 
 /// Whether each workload with a replica on the agent has placed another one since that time.
-pub(super) fn has_successors(cache: &ObjectCache, agent: &str, since_ms: u64) -> bool {
+pub(super) fn has_successors(cache: &ObjectCache, agent: &str, since: UnixMillis) -> bool {
     let replicas = cache.work_on(agent).filter(|task| task.is_replica());
     let mut lacking: BTreeSet<_> = replicas.map(|task| task.workload()).collect();
     for task in cache.tasks.iter() {
         // A creation time has whole seconds.
-        if task.is_active() && task.meta.created_ms / 1_000 >= since_ms / 1_000 {
+        if task.is_active() && task.meta.created_at.whole_second() >= since.whole_second() {
             lacking.remove(&task.workload());
         }
     }
@@ -37,9 +39,9 @@ pub(super) fn write_marks(
     wanted: Option<&ObjectName>,
     cache: &ObjectCache,
     result: &mut ReconcileResult,
-    now_ms: u64,
+    now: UnixMillis,
 ) {
-    for name in queue.take_due(now_ms) {
+    for name in queue.take_due(now) {
         let is_wanted = wanted == Some(&name);
         let Some(agent) = cache
             .agents
@@ -55,5 +57,5 @@ pub(super) fn write_marks(
         result.writes.push(ReconcileWrite { object, operations });
         queue.write_started(name);
     }
-    result.wake_ms = result.wake_ms.into_iter().chain(queue.next_ms()).min();
+    result.wake_at = result.wake_at.into_iter().chain(queue.next_wake()).min();
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::work::{Work, WorkProgress};
 use crate::model::{CachedTask, Dependant, NextRunCause};
 use crate::reconcile::ReconcileWrite;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Whether the dependant has just been written, and a parent's run from before could decide it.
@@ -35,7 +36,7 @@ pub(super) fn compute(
     dependant: &Dependant,
     parents: &[WorkProgress],
     is_delayed: bool,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Vec<Condition> {
     let mut conditions = dependant.conditions.clone();
     if dependant.next_run.is_none() {
@@ -66,7 +67,7 @@ pub(super) fn compute(
             status: if is_met { "True" } else { "False" }.to_owned(),
             reason: Some(state.reason().to_owned()),
             message: Some(message),
-            last_transition_time: Some(txn::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now)),
         };
         condition::set(&mut conditions, wanted);
     }

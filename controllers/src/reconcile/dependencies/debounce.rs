@@ -3,67 +3,70 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
+
 use super::work::WorkKey;
 use crate::model::ObjectName;
+use crate::time::UnixMillis;
 
 /// The delay after the last such dependant of the namespace. A client's writes are milliseconds apart.
-const DEBOUNCE_MS: u64 = 2_000;
+const DEBOUNCE: Span = Span::from_secs(2);
 
 /// The longest delay, in a namespace whose dependants keep changing.
-const DEBOUNCE_MAX_MS: u64 = 10_000;
+const DEBOUNCE_MAX: Span = Span::from_secs(10);
 
 /// The delays of all dependants.
 #[derive(Debug, Default)]
 pub(super) struct DependantDebounce {
     /// When the delay of each has started, or `None` if it is over. One spec is delayed once.
-    since_ms: BTreeMap<WorkKey, Option<u64>>,
+    since: BTreeMap<WorkKey, Option<UnixMillis>>,
     /// When the delays of each namespace end.
-    ends_ms: BTreeMap<ObjectName, u64>,
-    timers: BTreeSet<(u64, WorkKey)>,
+    ends_at: BTreeMap<ObjectName, UnixMillis>,
+    timers: BTreeSet<(UnixMillis, WorkKey)>,
 }
 
 impl DependantDebounce {
-    pub(super) fn ensure_started(&mut self, key: &WorkKey, now_ms: u64) {
-        if !self.since_ms.contains_key(key) {
-            let end_ms = now_ms + DEBOUNCE_MS;
-            self.since_ms.insert(key.clone(), Some(now_ms));
-            self.ends_ms.insert(key.1.namespace.clone(), end_ms);
-            self.timers.insert((end_ms, key.clone()));
+    pub(super) fn ensure_started(&mut self, key: &WorkKey, now: UnixMillis) {
+        if !self.since.contains_key(key) {
+            let end = now + DEBOUNCE;
+            self.since.insert(key.clone(), Some(now));
+            self.ends_at.insert(key.1.namespace.clone(), end);
+            self.timers.insert((end, key.clone()));
         }
     }
 
     pub(super) fn forget(&mut self, key: &WorkKey) {
-        self.since_ms.remove(key);
+        self.since.remove(key);
     }
 
     pub(super) fn is_delayed(&self, key: &WorkKey) -> bool {
-        self.since_ms.get(key).is_some_and(Option::is_some)
+        self.since.get(key).is_some_and(Option::is_some)
     }
 
     /// Returns the dependants whose delay ends now.
-    pub(super) fn take_due(&mut self, now_ms: u64) -> Vec<WorkKey> {
-        self.ends_ms.retain(|_, end_ms| *end_ms > now_ms);
+    pub(super) fn take_due(&mut self, now: UnixMillis) -> Vec<WorkKey> {
+        self.ends_at.retain(|_, end| *end > now);
         let mut due = Vec::new();
-        while self.next_ms().is_some_and(|at_ms| at_ms <= now_ms)
+        while self.next_wake().is_some_and(|at| at <= now)
             && let Some((_, key)) = self.timers.pop_first()
         {
-            let Some(since_ms) = self.since_ms.get(&key).copied().flatten() else {
+            let Some(since) = self.since.get(&key).copied().flatten() else {
                 continue;
             };
-            let end_ms = self.ends_ms.get(&key.1.namespace).copied();
-            let end_ms = end_ms.unwrap_or(now_ms).min(since_ms + DEBOUNCE_MAX_MS);
-            if end_ms > now_ms {
-                self.timers.insert((end_ms, key));
+            let end = self.ends_at.get(&key.1.namespace).copied();
+            let end = end.unwrap_or(now).min(since + DEBOUNCE_MAX);
+            if end > now {
+                self.timers.insert((end, key));
             } else {
-                self.since_ms.insert(key.clone(), None);
+                self.since.insert(key.clone(), None);
                 due.push(key);
             }
         }
         due
     }
 
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        self.timers.first().map(|(at_ms, _)| *at_ms)
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
+        self.timers.first().map(|(at, _)| *at)
     }
 }
 
@@ -79,11 +82,11 @@ mod tests {
         let key =
             |namespace: &str, n: u64| (WorkKind::Task, ObjectKey::new(namespace, &n.to_string()));
         let mut debounce = DependantDebounce::default();
-        debounce.ensure_started(&key("quiet", 0), 0);
+        debounce.ensure_started(&key("quiet", 0), UnixMillis::EPOCH);
         let mut ends = Vec::new();
         for second in 0..=10 {
-            debounce.ensure_started(&key("busy", second), second * 1_000);
-            let due = debounce.take_due(second * 1_000);
+            debounce.ensure_started(&key("busy", second), UnixMillis::from_ms(second * 1_000));
+            let due = debounce.take_due(UnixMillis::from_ms(second * 1_000));
             ends.extend(due.into_iter().map(|key| (second, key)));
         }
         assert_eq!(ends, [(2, key("quiet", 0)), (10, key("busy", 0))]);

@@ -1,6 +1,7 @@
 //! Decides what happens to each task on an agent that is being drained.
 
 use k8s_openapi::api::core::v1::Taint;
+use manifests::duration::Span;
 use manifests::kinds::AgentPhase;
 use manifests::kinds::recovery::HoldScope;
 
@@ -10,15 +11,16 @@ use crate::model::{CachedAgent, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::taints;
 use crate::select::stays_during_drain;
+use crate::time::UnixMillis;
 
 /// A task that still runs this long after its eviction is reported as slow.
-const SLOW_EVICTION_MS: u64 = 30_000;
+const SLOW_EVICTION: Span = Span::from_secs(30);
 
 /// The time for an eviction to reach the agent, and for the task's end to be reported.
-const NOTICE_MARGIN_MS: u64 = 5_000;
+const NOTICE_MARGIN: Span = Span::from_secs(5);
 
 /// The grace period that is allowed for if the spec has none. A Mesos executor may have its own.
-const NOTICE_GRACE_MS: u64 = 30_000;
+const NOTICE_GRACE: Span = Span::from_secs(30);
 
 /// The drain decision for one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub(super) enum DrainDecision {
     /// The task must leave the agent, but has not left yet for this reason.
     Blocked(DrainBlocker),
     /// The task may stay on the agent. If a time is given, it may stay only until then.
-    Keep(Option<u64>),
+    Keep(Option<UnixMillis>),
 }
 
 /// Why a task is still on a draining agent. Reasons that a user can act on sort first.
@@ -41,22 +43,22 @@ pub(super) enum DrainBlocker {
     /// The agent is unreachable.
     Unreachable,
     /// The task is stopping. Holds the eviction time, if known.
-    Stopping(Option<u64>),
+    Stopping(Option<UnixMillis>),
     /// Too many other evictions are pending.
     Throttled,
 }
 
 impl DrainBlocker {
     /// Returns the user-facing text that follows the task's name.
-    pub(super) fn describe(&self, now_ms: u64) -> String {
+    pub(super) fn describe(&self, now: UnixMillis) -> String {
         match self {
             Self::Budget(budget) => format!("waits for disruption budget {budget}"),
             Self::RunsToCompletion => {
                 "runs until it ends, because its restartPolicy is Never".to_owned()
             }
             Self::Unreachable => "cannot be stopped while the agent is unreachable".to_owned(),
-            Self::Stopping(Some(at_ms)) if now_ms >= at_ms.saturating_add(SLOW_EVICTION_MS) => {
-                let at = crate::txn::format_time(*at_ms);
+            Self::Stopping(Some(at)) if now >= at.saturating_add(SLOW_EVICTION) => {
+                let at = crate::txn::format_time(*at);
                 format!("was evicted at {at} but is still running")
             }
             Self::Stopping(_) => "is stopping".to_owned(),
@@ -65,12 +67,12 @@ impl DrainBlocker {
     }
 
     /// Returns the time of the next check of the task, unless an event arrives earlier.
-    pub(super) fn next_ms(&self, now_ms: u64, retry_ms: u64) -> Option<u64> {
+    pub(super) fn next_wake(&self, now: UnixMillis, retry: Span) -> Option<UnixMillis> {
         match self {
-            Self::Budget(_) | Self::Throttled => Some(now_ms.saturating_add(retry_ms)),
-            Self::Stopping(at_ms) => {
-                let slow_ms = at_ms.map(|at_ms| at_ms.saturating_add(SLOW_EVICTION_MS));
-                slow_ms.filter(|slow_ms| *slow_ms > now_ms)
+            Self::Budget(_) | Self::Throttled => Some(now.saturating_add(retry)),
+            Self::Stopping(at) => {
+                let slow = at.map(|at| at.saturating_add(SLOW_EVICTION));
+                slow.filter(|slow| *slow > now)
             }
             Self::RunsToCompletion | Self::Unreachable => None,
         }
@@ -85,23 +87,23 @@ pub(super) fn decide(
     group: &[&CachedTask],
     agent: &CachedAgent,
     may_stop: impl FnOnce() -> Result<(), ObjectKey>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> DrainDecision {
     let drain = match transitions::active_drain(agent) {
         Some(_) if stays_during_drain(&task.shape) => None,
         drain => drain,
     };
-    let taint = taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now_ms);
-    let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
-    let is_ending = notice_ms(task, agent).is_some_and(|at_ms| at_ms <= now_ms);
+    let taint = taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now);
+    let tainted = taint.filter(|(at, _)| *at <= now);
+    let is_ending = notice_at(task, agent).is_some_and(|at| at <= now);
     if drain.is_none() && tainted.is_none() && !is_ending {
-        return DrainDecision::Keep(taint.map(|(at_ms, _)| at_ms));
+        return DrainDecision::Keep(taint.map(|(at, _)| at));
     }
     if task.is_stopping() {
-        return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at_ms(task)));
+        return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at(task)));
     }
-    if is_ending && let Some(ends_ms) = agent.ends_ms() {
-        let at = crate::txn::format_time(ends_ms);
+    if is_ending && let Some(ends_at) = agent.ends_at() {
+        let at = crate::txn::format_time(ends_at);
         return DrainDecision::Evict(format!("the host of agent {} ends at {at}", agent.name));
     }
     if agent.phase == AgentPhase::Unreachable {
@@ -114,7 +116,7 @@ pub(super) fn decide(
             format_taint(taint)
         ));
     }
-    let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(cache, drain, now_ms));
+    let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(cache, drain, now));
     if !is_late && !group.iter().all(|task| restarts_elsewhere(task)) {
         return DrainDecision::Blocked(DrainBlocker::RunsToCompletion);
     }
@@ -127,22 +129,22 @@ pub(super) fn decide(
 }
 
 /// Returns when the task must be evicted to have its grace period before its host ends.
-pub(super) fn notice_ms(task: &CachedTask, agent: &CachedAgent) -> Option<u64> {
-    let grace_ms = task.grace_ms.unwrap_or(NOTICE_GRACE_MS);
+pub(super) fn notice_at(task: &CachedTask, agent: &CachedAgent) -> Option<UnixMillis> {
+    let grace = task.grace.unwrap_or(NOTICE_GRACE);
     Some(
         agent
-            .ends_ms()?
-            .saturating_sub(grace_ms.saturating_add(NOTICE_MARGIN_MS)),
+            .ends_at()?
+            .saturating_sub(grace.saturating_add(NOTICE_MARGIN)),
     )
 }
 
 /// Returns the time at which the controllers evicted the task's current run, or `None` if they did
 /// not evict it.
-fn evicted_at_ms(task: &CachedTask) -> Option<u64> {
+fn evicted_at(task: &CachedTask) -> Option<UnixMillis> {
     let eviction = task.eviction.as_ref();
     let present = eviction.filter(|eviction| eviction.attempt == task.attempt);
     let at = present?.at.as_ref()?;
-    u64::try_from(at.0.as_millisecond()).ok()
+    UnixMillis::checked_from_timestamp(at.0)
 }
 
 /// Formats a taint as `key=value:NoExecute`.

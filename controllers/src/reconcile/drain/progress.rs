@@ -8,6 +8,7 @@ use super::transitions::{active_drain, agent_event};
 use crate::effect::EventRecord;
 use crate::model::{CachedAgent, ObjectKey};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Maximum number of tasks named in the condition's message. The rest appear only as a count.
@@ -19,7 +20,7 @@ pub(super) fn updated_conditions(
     cache: &ObjectCache,
     agent: &CachedAgent,
     left: Vec<(DrainBlocker, &ObjectKey)>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<Vec<Condition>> {
     let mut conditions = agent.conditions.clone();
     if active_drain(agent).is_none() {
@@ -31,7 +32,7 @@ pub(super) fn updated_conditions(
     } else {
         ("False", "Draining")
     };
-    let mut message = summary(left, now_ms);
+    let mut message = summary(left, now);
     let volumes = cache.volumes.iter().map(|volume| &volume.object.spec);
     match volumes
         .filter(|spec| *spec.agent == *agent.name && spec.csi.is_none())
@@ -48,12 +49,12 @@ pub(super) fn updated_conditions(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: Some(txn::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now)),
     };
     condition::set(&mut conditions, wanted).then_some(conditions)
 }
 
-fn summary(mut left: Vec<(DrainBlocker, &ObjectKey)>, now_ms: u64) -> String {
+fn summary(mut left: Vec<(DrainBlocker, &ObjectKey)>, now: UnixMillis) -> String {
     left.sort();
     let count = match left.len() {
         0 => return "no task is left".to_owned(),
@@ -62,7 +63,7 @@ fn summary(mut left: Vec<(DrainBlocker, &ObjectKey)>, now_ms: u64) -> String {
     };
     let named = left.iter().take(EXAMPLES_MAX);
     let mut parts: Vec<String> = named
-        .map(|(blocker, task)| format!("{task} {}", blocker.describe(now_ms)))
+        .map(|(blocker, task)| format!("{task} {}", blocker.describe(now)))
         .collect();
     let others = left.len().saturating_sub(EXAMPLES_MAX);
     parts.extend((others > 0).then(|| format!("and {others} more")));

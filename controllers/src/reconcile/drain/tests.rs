@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use super::decision::{DrainBlocker, DrainDecision, decide};
 use super::transitions::{DrainTransition, next_transition};
 use crate::model::{Cacheable, CachedAgent, CachedTask, ObjectKey};
+use crate::time::UnixMillis;
 
 /// All times in these tests are within a minute after this.
-const NOW_MS: u64 = 1_000_000;
+const NOW: UnixMillis = UnixMillis::from_ms(1_000_000);
 
 fn agent(spec: &Value) -> CachedAgent {
     let meta = json!({ "name": "n1" });
@@ -17,7 +18,7 @@ fn agent(spec: &Value) -> CachedAgent {
         "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": meta, "spec": spec, "status": status,
     }))
     .unwrap();
-    CachedAgent::parse(kind, NOW_MS)
+    CachedAgent::parse(kind, NOW)
 }
 
 /// Returns the time this many seconds from now.
@@ -73,7 +74,7 @@ fn drains_start_and_end_according_to_the_spec() {
             "-",
         ),
     ] {
-        let reported = match next_transition(&agent(&spec), NOW_MS) {
+        let reported = match next_transition(&agent(&spec), NOW) {
             None => "-".to_owned(),
             Some(DrainTransition::Start(drain)) => {
                 let reason = drain.reason.map_or(String::new(), |why| format!(" {why}"));
@@ -110,7 +111,7 @@ fn task_is_evicted_when_unblocked_or_after_the_deadline() {
             "spec": spec, "status": { "state": "Running" },
         }))
         .unwrap();
-        CachedTask::parse(kind, NOW_MS)
+        CachedTask::parse(kind, NOW)
     };
     let budget = ObjectKey::new("n", "b");
     let leaves = DrainDecision::Evict("agent n1 is drained".to_owned());
@@ -148,7 +149,7 @@ fn task_is_evicted_when_unblocked_or_after_the_deadline() {
             &[&task],
             &drained(deadline),
             may_stop,
-            NOW_MS,
+            NOW,
         );
         assert_eq!(
             reported, expected,

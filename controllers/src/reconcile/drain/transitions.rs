@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Taint;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{Afterwards, Drain, Maintenance};
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use crate::model::CachedAgent;
 use crate::object_cache::ObjectCache;
 use crate::object_cache::object_ref;
 use crate::reconcile::ReconcileWrite;
+use crate::time::{PausedDeadlines, UnixMillis};
 use crate::txn;
 
 /// A change to the agent's spec that the drain reconciler makes.
@@ -31,7 +32,7 @@ pub(super) enum DrainTransition {
 }
 
 /// Returns the transition that is due, if any.
-pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainTransition> {
+pub(super) fn next_transition(agent: &CachedAgent, now: UnixMillis) -> Option<DrainTransition> {
     let undated = |taint: &Taint| taints::evicts(taint) && taint.time_added.is_none();
     if agent.taints.iter().any(undated) {
         return Some(DrainTransition::TimestampTaints);
@@ -39,11 +40,11 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
     let window = agent
         .maintenance
         .iter()
-        .find(|window| is_current(window, now_ms));
+        .find(|window| is_current(window, now));
     match (&agent.drain, window) {
         // In service → draining, for the duration of the window.
         (None, Some(window)) => Some(DrainTransition::Start(Drain {
-            since: Some(txn::condition_time(now_ms)),
+            since: Some(txn::condition_time(now)),
             deadline: None,
             reason: Some(drain_reason(window)),
             afterwards: Some(if agent.unschedulable {
@@ -55,7 +56,7 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
         (None, None) => None,
         // Requested → draining.
         (Some(drain), _) if drain.since.is_none() => Some(DrainTransition::Start(Drain {
-            since: Some(txn::condition_time(now_ms)),
+            since: Some(txn::condition_time(now)),
             ..drain.clone()
         })),
         // Draining → in service, because the agent was uncordoned.
@@ -73,54 +74,52 @@ pub(super) fn active_drain(agent: &CachedAgent) -> Option<&Drain> {
 }
 
 /// Whether the deadline of the drain has passed.
-pub(super) fn is_past_deadline(cache: &ObjectCache, drain: &Drain, now_ms: u64) -> bool {
-    deadline_ms(cache, drain).is_some_and(|at_ms| at_ms <= now_ms)
+pub(super) fn is_past_deadline(cache: &ObjectCache, drain: &Drain, now: UnixMillis) -> bool {
+    deadline(cache, drain).is_some_and(|at| at <= now)
 }
 
 /// Returns the next time at which a maintenance window starts or ends, or the drain's deadline
 /// passes.
-pub(super) fn next_ms(cache: &ObjectCache, agent: &CachedAgent, now_ms: u64) -> Option<u64> {
+pub(super) fn next_wake(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    now: UnixMillis,
+) -> Option<UnixMillis> {
     let windows = agent.maintenance.iter();
     let edges = windows.flat_map(|window| [&window.from, &window.until]);
-    let edges = edges.flatten().map(unix_ms);
+    let edges = edges.flatten().map(UnixMillis::from);
     let deadline = agent
         .drain
         .as_ref()
-        .and_then(|drain| deadline_ms(cache, drain));
-    edges.chain(deadline).filter(|at_ms| *at_ms > now_ms).min()
+        .and_then(|drain| deadline(cache, drain));
+    edges.chain(deadline).filter(|at| *at > now).min()
 }
 
-fn deadline_ms(cache: &ObjectCache, drain: &Drain) -> Option<u64> {
-    let since_ms = unix_ms(drain.since.as_ref()?);
-    match drain.deadline?.ms() {
+fn deadline(cache: &ObjectCache, drain: &Drain) -> Option<UnixMillis> {
+    let since = UnixMillis::from(drain.since.as_ref()?);
+    match drain.deadline? {
         // The operator wants the tasks stopped now.
-        0 => Some(since_ms),
-        span_ms => cache
-            .recovery
-            .deadline_ms(HoldScope::Cluster, since_ms, span_ms),
+        Span::ZERO => Some(since),
+        span => cache.recovery.deadline(HoldScope::Cluster, since, span),
     }
-}
-
-fn unix_ms(time: &Time) -> u64 {
-    u64::try_from(time.0.as_millisecond()).unwrap_or(0)
 }
 
 /// Whether the maintenance window is in effect. A window without a start has already started, and
 /// one without an end lasts until it is removed.
-fn is_current(window: &Maintenance, now_ms: u64) -> bool {
-    has_started(window, now_ms) && !has_ended(window, now_ms)
+fn is_current(window: &Maintenance, now: UnixMillis) -> bool {
+    has_started(window, now) && !has_ended(window, now)
 }
 
-fn has_started(window: &Maintenance, now_ms: u64) -> bool {
+fn has_started(window: &Maintenance, now: UnixMillis) -> bool {
     window
         .from
         .as_ref()
-        .is_none_or(|from| unix_ms(from) <= now_ms)
+        .is_none_or(|from| UnixMillis::from(from) <= now)
 }
 
-fn has_ended(window: &Maintenance, now_ms: u64) -> bool {
+fn has_ended(window: &Maintenance, now: UnixMillis) -> bool {
     let until = window.until.as_ref();
-    until.is_some_and(|until| unix_ms(until) <= now_ms)
+    until.is_some_and(|until| UnixMillis::from(until) <= now)
 }
 
 /// Returns the windows that `keep` accepts.
@@ -138,15 +137,15 @@ fn drain_reason(window: &Maintenance) -> String {
 impl DrainTransition {
     /// Returns the write that applies this transition, with a precondition on the agent's
     /// resourceVersion.
-    pub(super) fn write(&self, agent: &CachedAgent, now_ms: u64) -> ReconcileWrite {
+    pub(super) fn write(&self, agent: &CachedAgent, now: UnixMillis) -> ReconcileWrite {
         let spec = match self {
             Self::Start(drain) => json!({ "unschedulable": true, "drain": drain }),
             Self::Cancel => {
-                let later = filter_windows(agent, |window| !has_started(window, now_ms));
+                let later = filter_windows(agent, |window| !has_started(window, now));
                 json!({ "drain": Value::Null, "maintenance": later })
             }
             Self::EndMaintenance(afterwards) => {
-                let left = filter_windows(agent, |window| !has_ended(window, now_ms));
+                let left = filter_windows(agent, |window| !has_ended(window, now));
                 let cordoned = *afterwards == Afterwards::StayCordoned;
                 json!({ "drain": Value::Null, "unschedulable": cordoned, "maintenance": left })
             }
@@ -156,7 +155,7 @@ impl DrainTransition {
                 for taint in new {
                     taint
                         .time_added
-                        .get_or_insert_with(|| txn::condition_time(now_ms));
+                        .get_or_insert_with(|| txn::condition_time(now));
                 }
                 json!({ "taints": taints })
             }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::codec;
 use manifests::condition::{self, Condition};
+use manifests::duration::Span;
 use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 use serde_json::{Value, json};
 
@@ -15,6 +16,7 @@ use super::servers::ServerLeases;
 use crate::model::CachedFramework;
 use crate::object_cache::{AgentContact, ObjectCache, object_ref};
 use crate::reconcile::ReconcileWrite;
+use crate::time::{PausedDeadlines, UnixMillis};
 use crate::txn;
 
 /// The condition type that says why a framework terminated.
@@ -22,16 +24,16 @@ pub(super) const ENDED: &str = "Ended";
 
 /// Minimum time allowed for a scheduler to reconnect after its server died or restarted. Mesos's
 /// driver waits up to 2 s between attempts; pymesos waits 2 s and then 4 s.
-const RECONNECT_GRACE_MS: u64 = 10_000;
+const RECONNECT_GRACE: Span = Span::from_secs(10);
 
 /// The longest backoff of a known client, pymesos. That of Mesos's driver is a minute.
-const RECONNECT_BACKOFF_MAX_MS: u64 = 300_000;
+const RECONNECT_BACKOFF_MAX: Span = Span::from_mins(5);
 
 /// The action to take for a framework.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailoverAction {
     /// Do nothing now. If a time is given, check the framework again then.
-    Wait(Option<u64>),
+    Wait(Option<UnixMillis>),
     /// Mark the framework as disconnected from now on, because its server is gone or its disconnect
     /// time is missing.
     Disconnect,
@@ -51,8 +53,8 @@ pub(super) enum FailoverAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ConnectionObservation {
     /// Time of the first observation.
-    pub(super) at_ms: u64,
-    /// True if the connection state changed at `at_ms`. If false, the change happened earlier, and
+    pub(super) at: UnixMillis,
+    /// True if the connection state changed at `at`. If false, the change happened earlier, and
     /// only the framework's status records when.
     pub(super) changed: bool,
 }
@@ -69,7 +71,7 @@ pub(super) fn decide(
     recovery: &RecoveryStatus,
     contact: AgentContact,
     seen: ConnectionObservation,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> FailoverAction {
     if framework.has_ended() {
         let has_condition = framework.status.conditions.iter().any(|c| c.kind == ENDED);
@@ -80,23 +82,23 @@ pub(super) fn decide(
         };
     }
     let absence = if framework.is_mesos {
-        stream_absence(framework, servers, seen, now_ms)
+        stream_absence(framework, servers, seen, now)
     } else {
-        lease_absence(framework, lease, seen, now_ms)
+        lease_absence(framework, lease, seen, now)
     };
-    let since_ms = match absence {
-        Continue(since_ms) => since_ms,
+    let since = match absence {
+        Continue(since) => since,
         Break(action) => return action,
     };
-    let timeout_ms = framework.failover_ms;
-    let Some(deadline_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, timeout_ms) else {
+    let timeout = framework.failover_timeout;
+    let Some(deadline) = recovery.deadline(HoldScope::Cluster, since, timeout) else {
         return FailoverAction::Wait(None);
     };
-    let at_ms = deadline_ms.max(latest_reconnect_ms(recovery, since_ms).unwrap_or(0));
-    let at_ms = contact
-        .confirmed_ms(at_ms, now_ms)
-        .max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
-    wait_until(at_ms, now_ms, FailoverAction::Terminate)
+    let at = deadline.max(latest_reconnect(recovery, since).unwrap_or(UnixMillis::EPOCH));
+    let at = contact
+        .confirmed_at(at, now)
+        .max(seen.at.saturating_add(RECONNECT_GRACE));
+    wait_until(at, now, FailoverAction::Terminate)
 }
 
 /// Returns since when a Mesos scheduler is away, or the action to take if its timeout does not run.
@@ -104,20 +106,20 @@ fn stream_absence(
     framework: &CachedFramework,
     servers: &ServerLeases,
     seen: ConnectionObservation,
-    now_ms: u64,
-) -> ControlFlow<FailoverAction, u64> {
+    now: UnixMillis,
+) -> ControlFlow<FailoverAction, UnixMillis> {
     match &framework.status.connection {
         // The framework had another kind of scheduler before.
         _ if framework.has_dead_scheduler() => Break(FailoverAction::ClearLost),
         Some(connection) if connection.connected => {
-            let until_ms = servers.stream_expiry_ms(&connection.server, seen.at_ms);
-            Break(wait_until(until_ms, now_ms, FailoverAction::Disconnect))
+            let until = servers.stream_expiry(&connection.server, seen.at);
+            Break(wait_until(until, now, FailoverAction::Disconnect))
         }
-        Some(connection) => disconnected_since(connection.since.as_ref(), seen, now_ms)
+        Some(connection) => disconnected_since(connection.since.as_ref(), seen, now)
             .map_or(Break(FailoverAction::Disconnect), Continue),
         // The server that created the framework has not recorded the stream yet, or died before it
         // could.
-        None => Continue(framework.meta.created_ms),
+        None => Continue(framework.meta.created_at),
     }
 }
 
@@ -126,25 +128,25 @@ fn lease_absence(
     framework: &CachedFramework,
     lease: Option<HeldSchedulerLease>,
     seen: ConnectionObservation,
-    now_ms: u64,
-) -> ControlFlow<FailoverAction, u64> {
+    now: UnixMillis,
+) -> ControlFlow<FailoverAction, UnixMillis> {
     use FailoverAction::{ClearLost, DeleteLease, MarkLost, Wait};
     let lost_at = framework.status.scheduler_lost_at.as_ref();
     let Some(lease) = lease else {
         return Break(lost_at.map_or(Wait(None), |_| ClearLost));
     };
-    let expiry_ms = lease.expiry_ms();
+    let expiry = lease.expiry();
     if lost_at.is_none() {
-        Break(wait_until(expiry_ms, now_ms, MarkLost))
-    } else if now_ms < expiry_ms && lease.is_renewed {
+        Break(wait_until(expiry, now, MarkLost))
+    } else if now < expiry && lease.is_renewed {
         Break(ClearLost)
     } else if lease.has_successor {
         Break(DeleteLease)
-    } else if now_ms < expiry_ms {
+    } else if now < expiry {
         // The scheduler may have returned just before this leader took over.
-        Break(Wait(Some(expiry_ms)))
+        Break(Wait(Some(expiry)))
     } else if framework.failover_teardown {
-        disconnected_since(lost_at, seen, now_ms).map_or(Break(MarkLost), Continue)
+        disconnected_since(lost_at, seen, now).map_or(Break(MarkLost), Continue)
     } else {
         Break(Wait(None))
     }
@@ -154,39 +156,40 @@ fn lease_absence(
 /// waits about as long as the outage has lasted. That attempt may fall into an election, or into a
 /// partition that is too short to be noticed, so it gets a second one. An outage that starts during
 /// that wait continues the first one.
-fn latest_reconnect_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> Option<u64> {
+fn latest_reconnect(recovery: &RecoveryStatus, disconnected_at: UnixMillis) -> Option<UnixMillis> {
     // A new leader notices the disconnect only when the Lease of the stream's server expires.
-    let margin_ms = 2 * RECONNECT_GRACE_MS;
-    let reconnect_ms = |outage: &Range<u64>| {
-        let backoff_ms = outage.end.saturating_sub(outage.start);
-        let waits_ms = [backoff_ms, 2 * backoff_ms].map(|ms| ms.min(RECONNECT_BACKOFF_MAX_MS));
-        outage.end + waits_ms.iter().sum::<u64>() + margin_ms
+    let margin = RECONNECT_GRACE * 2;
+    let reconnect_at = |outage: &Range<UnixMillis>| {
+        let backoff = outage.end.saturating_since(outage.start);
+        let [first_wait, second_wait] =
+            [backoff, backoff * 2].map(|wait| wait.min(RECONNECT_BACKOFF_MAX));
+        outage.end + first_wait + second_wait + margin
     };
-    let mut joined: Vec<Range<u64>> = Vec::new();
+    let mut joined: Vec<Range<UnixMillis>> = Vec::new();
     let outages = recovery.outages.iter();
     for outage in outages.filter(|outage| outage.cause.affects(HoldScope::Cluster)) {
-        let range = outage.range_ms();
+        let Range { start, end } = outage.range_ms();
+        let range = UnixMillis::from_ms(start)..UnixMillis::from_ms(end);
         match joined.last_mut() {
-            Some(last) if range.start <= reconnect_ms(last) => last.end = last.end.max(range.end),
+            Some(last) if range.start <= reconnect_at(last) => last.end = last.end.max(range.end),
             Some(_) | None => joined.push(range),
         }
     }
-    let is_cause = |outage: &&Range<u64>| {
+    let is_cause = |outage: &&Range<UnixMillis>| {
         // Each further election restarts the wait for that Lease.
-        let delay_ms = outage
+        let delay = outage
             .end
-            .saturating_sub(outage.start)
-            .min(RECONNECT_BACKOFF_MAX_MS);
-        outage.start <= disconnected_ms + margin_ms
-            && disconnected_ms <= outage.end + delay_ms + margin_ms
+            .saturating_since(outage.start)
+            .min(RECONNECT_BACKOFF_MAX);
+        outage.start <= disconnected_at + margin && disconnected_at <= outage.end + delay + margin
     };
     let causes = joined.iter().filter(is_cause);
-    causes.map(reconnect_ms).max()
+    causes.map(reconnect_at).max()
 }
 
-fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
-    if now_ms < at_ms {
-        FailoverAction::Wait(Some(at_ms))
+fn wait_until(at: UnixMillis, now: UnixMillis, then: FailoverAction) -> FailoverAction {
+    if now < at {
+        FailoverAction::Wait(Some(at))
     } else {
         then
     }
@@ -197,12 +200,12 @@ fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
 fn disconnected_since(
     since: Option<&MicroTime>,
     seen: ConnectionObservation,
-    now_ms: u64,
-) -> Option<u64> {
-    let since_ms = u64::try_from(since?.0.as_millisecond()).ok()?;
-    let was_before = since_ms <= now_ms.saturating_add(RECONNECT_GRACE_MS);
-    let is_too_old = seen.changed && since_ms.saturating_add(RECONNECT_GRACE_MS) < seen.at_ms;
-    (was_before && !is_too_old).then_some(if seen.changed { seen.at_ms } else { since_ms })
+    now: UnixMillis,
+) -> Option<UnixMillis> {
+    let since = UnixMillis::checked_from_timestamp(since?.0)?;
+    let was_before = since <= now.saturating_add(RECONNECT_GRACE);
+    let is_too_old = seen.changed && since.saturating_add(RECONNECT_GRACE) < seen.at;
+    (was_before && !is_too_old).then_some(if seen.changed { seen.at } else { since })
 }
 
 /// Returns the write for the action. The write has a resourceVersion precondition, so it
@@ -211,13 +214,15 @@ pub(super) fn action_write(
     cache: &ObjectCache,
     framework: &CachedFramework,
     action: FailoverAction,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<ReconcileWrite> {
-    let now = txn::format_micro_time(now_ms);
+    let timestamp = txn::format_micro_time(now);
     let status = match action {
         FailoverAction::Wait(_) => return None,
-        FailoverAction::Disconnect => json!({ "connection": { "connected": false, "since": now } }),
-        FailoverAction::MarkLost => return Some(loss_write(framework, &now)),
+        FailoverAction::Disconnect => {
+            json!({ "connection": { "connected": false, "since": timestamp } })
+        }
+        FailoverAction::MarkLost => return Some(loss_write(framework, &timestamp)),
         FailoverAction::ClearLost => json!({ "schedulerLostAt": null }),
         FailoverAction::DeleteLease => {
             let object = object_ref(framework);
@@ -227,22 +232,22 @@ pub(super) fn action_write(
         FailoverAction::Terminate => {
             let message = format!(
                 "its scheduler disconnected and did not reconnect in time: failoverTimeout is {} s",
-                framework.failover_ms / 1_000
+                framework.failover_timeout.as_secs()
             );
-            let conditions = with_ended_condition(framework, "SchedulerAway", message, now_ms);
-            json!({ "endedAt": now, "conditions": conditions })
+            let conditions = with_ended_condition(framework, "SchedulerAway", message, now);
+            json!({ "endedAt": timestamp, "conditions": conditions })
         }
         FailoverAction::RecordTeardown => {
             let message = "it was torn down".to_owned();
-            json!({ "conditions": with_ended_condition(framework, "TornDown", message, now_ms) })
+            json!({ "conditions": with_ended_condition(framework, "TornDown", message, now) })
         }
     };
     Some(ReconcileWrite::status_if_unchanged(framework, &status))
 }
 
 /// The revive comes first, because one that follows the loss is taken for a successor's.
-fn loss_write(framework: &CachedFramework, now: &str) -> ReconcileWrite {
-    let mut write = ReconcileWrite::status(framework, &json!({ "schedulerLostAt": now }));
+fn loss_write(framework: &CachedFramework, timestamp: &str) -> ReconcileWrite {
+    let mut write = ReconcileWrite::status(framework, &json!({ "schedulerLostAt": timestamp }));
     if !framework.has_dead_scheduler() {
         let revived = framework.demand.revived.saturating_add(1);
         let body = json!({
@@ -260,7 +265,7 @@ fn with_ended_condition(
     framework: &CachedFramework,
     reason: &str,
     message: String,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Vec<Condition> {
     let mut conditions = framework.status.conditions.clone();
     let ended = Condition {
@@ -268,7 +273,7 @@ fn with_ended_condition(
         status: "True".to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now))).ok(),
     };
     condition::set(&mut conditions, ended);
     conditions

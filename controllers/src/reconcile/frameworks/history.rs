@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::model::{CachedFramework, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
 
 /// Maximum terminated frameworks kept per namespace.
 const FRAMEWORKS_MAX: usize = 50;
@@ -18,7 +19,7 @@ const TASKS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct CompletedHistory {
     /// By framework, oldest first.
-    by_framework: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
+    by_framework: BTreeMap<ObjectKey, BTreeSet<(UnixMillis, ObjectKey)>>,
     /// By framework and resourceVersion, those with updates that may not be acknowledged yet.
     unacknowledged: BTreeMap<(ObjectKey, u64), ObjectKey>,
     /// Tasks that were displaced from the history and must be deleted.
@@ -42,7 +43,7 @@ impl CompletedHistory {
             return None;
         }
         let kept = self.by_framework.entry(task.framework.clone()).or_default();
-        kept.insert((acks.finished_ms, task.key.clone()));
+        kept.insert((acks.finished_at, task.key.clone()));
         if kept.len() <= TASKS_MAX {
             return None;
         }
@@ -57,7 +58,7 @@ impl CompletedHistory {
         self.unacknowledged
             .remove(&(task.framework.clone(), task.meta.version));
         if let Some(kept) = self.by_framework.get_mut(&task.framework) {
-            kept.remove(&(acks.finished_ms, task.key.clone()));
+            kept.remove(&(acks.finished_at, task.key.clone()));
             if kept.is_empty() {
                 self.by_framework.remove(&task.framework);
             }
@@ -108,36 +109,36 @@ mod tests {
     use crate::object_cache::{ListWatchEvent, WatchedEvent};
     use crate::txn;
 
-    fn task(name: &str, at_ms: u64, updates: &Value) -> CachedTask {
+    fn task(name: &str, at: UnixMillis, updates: &Value) -> CachedTask {
         let object = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task",
             "metadata": { "name": name, "namespace": "n" },
             "spec": { "framework": "f", "mesos": {} },
-            "status": { "state": "Finished", "finishedAt": txn::format_micro_time(at_ms), "updates": updates },
+            "status": { "state": "Finished", "finishedAt": txn::format_micro_time(at), "updates": updates },
         });
         let task: kinds::Task = serde_json::from_value(object).unwrap();
-        CachedTask::parse(task, at_ms)
+        CachedTask::parse(task, at)
     }
 
     #[test]
     fn history_keeps_the_newest_and_unacknowledged_tasks() {
         let mut history = CompletedHistory::default();
         let none = json!([]);
-        let unheard = task("unheard", 1, &json!([{}]));
+        let unheard = task("unheard", UnixMillis::from_ms(1), &json!([{}]));
         assert_eq!(history.insert(&unheard, false), None);
         for n in 0..TASKS_MAX as u64 {
             // The oldest task is observed last.
-            let one = task(&format!("t{n}"), 9_000 - n, &none);
+            let one = task(&format!("t{n}"), UnixMillis::from_ms(9_000 - n), &none);
             assert_eq!(history.insert(&one, false), None);
         }
         let oldest = ObjectKey::new("n", "t999");
         assert_eq!(
-            history.insert(&task("new", 9_999, &none), false),
+            history.insert(&task("new", UnixMillis::from_ms(9_999), &none), false),
             Some(oldest.clone())
         );
         assert!(history.is_displaced(&oldest));
         assert_eq!(
-            history.insert(&task("t999", 8_001, &none), false),
+            history.insert(&task("t999", UnixMillis::from_ms(8_001), &none), false),
             None,
             "it is on its way out"
         );
@@ -158,7 +159,10 @@ mod tests {
                     "status": { "endedAt": txn::format_micro_time(1_000 + n) },
                 });
                 let framework = serde_json::from_value(object).unwrap();
-                cache.apply(WatchedEvent::Framework(ListWatchEvent::Item(framework)), 0);
+                cache.apply(
+                    WatchedEvent::Framework(ListWatchEvent::Item(framework)),
+                    UnixMillis::EPOCH,
+                );
             }
         }
         let old = ["f1", "f0"].map(|name| ObjectKey::new("a", name));

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use manifests::bundle::TransactionOperation;
+use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 
 use crate::model::{CachedFramework, ObjectKey, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta, object_ref};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// A holder is taken to renew at least this often within the Lease's duration. client-go's defaults
@@ -26,10 +28,10 @@ pub(super) struct SchedulerLeases {
 /// What this leader has observed of one Lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HeldSchedulerLease {
-    seen_ms: u64,
+    seen_at: UnixMillis,
     /// When it was last written, as far as this leader knows.
-    written_ms: u64,
-    duration_ms: u64,
+    written_at: UnixMillis,
+    duration: Span,
     /// False if this leader has seen only one version, which may be of any age.
     pub(super) is_renewed: bool,
     /// Whether a scheduler has acted after the holder stopped renewing.
@@ -37,8 +39,8 @@ pub(super) struct HeldSchedulerLease {
 }
 
 impl HeldSchedulerLease {
-    pub(super) const fn expiry_ms(self) -> u64 {
-        self.seen_ms.saturating_add(self.duration_ms)
+    pub(super) const fn expiry(self) -> UnixMillis {
+        self.seen_at.saturating_add(self.duration)
     }
 }
 
@@ -47,7 +49,7 @@ impl SchedulerLeases {
     pub(super) fn observe(
         &mut self,
         delta: &ObjectDelta<RawObject<Lease>>,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Option<ObjectKey> {
         let key = &delta.latest().key;
         let framework = key.sibling(key.name.strip_prefix(SCHEDULER_LEASE_PREFIX)?);
@@ -70,16 +72,16 @@ impl SchedulerLeases {
         });
         if let Some(seconds) = held.and_then(|spec| spec.lease_duration_seconds) {
             let stated = held
-                .and_then(|spec| u64::try_from(spec.renew_time.as_ref()?.0.as_millisecond()).ok());
-            let written_ms = if old.is_none() {
-                stated.unwrap_or(now_ms)
+                .and_then(|spec| UnixMillis::checked_from_timestamp(spec.renew_time.as_ref()?.0));
+            let written_at = if old.is_none() {
+                stated.unwrap_or(now)
             } else {
-                now_ms
+                now
             };
             let lease = HeldSchedulerLease {
-                seen_ms: now_ms,
-                written_ms: written_ms.max(delta.latest().meta.created_ms),
-                duration_ms: u64::from(seconds.unsigned_abs()) * 1_000,
+                seen_at: now,
+                written_at: written_at.max(delta.latest().meta.created_at),
+                duration: Span::from_secs(seconds.unsigned_abs().into()),
                 is_renewed: old.is_some(),
                 has_successor: false,
             };
@@ -91,12 +93,16 @@ impl SchedulerLeases {
     }
 
     /// Records that some scheduler has acted for the framework. Returns true if that shows a successor.
-    pub(super) fn observe_activity(&mut self, framework: &CachedFramework, now_ms: u64) -> bool {
+    pub(super) fn observe_activity(
+        &mut self,
+        framework: &CachedFramework,
+        now: UnixMillis,
+    ) -> bool {
         let Some(lease) = self.held.get_mut(&framework.key) else {
             return false;
         };
         // A successor may fill its pool before the Lease expires, and then gets no offer to respond to.
-        let is_overdue = now_ms > lease.seen_ms + lease.duration_ms / RENEWALS_MIN;
+        let is_overdue = now > lease.seen_at + lease.duration / RENEWALS_MIN;
         lease.has_successor |= is_overdue || framework.has_dead_scheduler() && !lease.is_renewed;
         lease.has_successor
     }
@@ -108,7 +114,7 @@ impl SchedulerLeases {
         }
         let lease = self.held.get(&framework.key).copied();
         // An earlier Framework of this name may have left its Lease.
-        lease.filter(|lease| lease.written_ms >= framework.meta.created_ms)
+        lease.filter(|lease| lease.written_at >= framework.meta.created_at)
     }
 }
 

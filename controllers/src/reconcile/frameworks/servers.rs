@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::coordination::v1::Lease;
+use manifests::duration::Span;
 
 use crate::model::RawObject;
 use crate::object_cache::ObjectDelta;
+use crate::time::UnixMillis;
 
 /// Namespace of the Leases.
 const NAMESPACE: &str = "kube-system";
@@ -19,17 +21,17 @@ const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "stoa-mesos-";
 
 /// Default Lease duration. Servers renew every 2 s.
-const DEFAULT_LEASE_MS: u64 = 10_000;
+const DEFAULT_LEASE: Span = Span::from_secs(10);
 
 /// The Lease expiry of each server.
 #[derive(Debug, Default)]
 pub(super) struct ServerLeases {
-    expiries: BTreeMap<String, u64>,
+    expiries: BTreeMap<String, UnixMillis>,
 }
 
 impl ServerLeases {
     /// Handles a change of a Lease.
-    pub(super) fn observe(&mut self, delta: &ObjectDelta<RawObject<Lease>>, now_ms: u64) {
+    pub(super) fn observe(&mut self, delta: &ObjectDelta<RawObject<Lease>>, now: UnixMillis) {
         let Some(lease) = &delta.new else { return };
         if *lease.key.namespace != *NAMESPACE {
             return;
@@ -45,24 +47,24 @@ impl ServerLeases {
         let spec = lease.object.spec.as_ref();
         let seconds = spec.and_then(|spec| spec.lease_duration_seconds);
         let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let duration_ms = seconds.map_or(DEFAULT_LEASE_MS, |seconds| seconds.saturating_mul(1_000));
+        let duration = seconds.map_or(DEFAULT_LEASE, Span::from_secs);
         // Forget servers whose Lease expired long ago.
         self.expiries
-            .retain(|_, until| until.saturating_add(DEFAULT_LEASE_MS) > now_ms);
+            .retain(|_, until| until.saturating_add(DEFAULT_LEASE) > now);
         self.expiries
-            .insert(server.to_owned(), now_ms.saturating_add(duration_ms));
+            .insert(server.to_owned(), now.saturating_add(duration));
     }
 
     /// Returns the time until which a scheduler stream counts as open, unless its server renews the
     /// Lease again.
     ///
-    /// The stream gets at least one default Lease duration from `seen_ms`, when it was first
+    /// The stream gets at least one default Lease duration from `seen_at`, when it was first
     /// observed. The reason is that a recovered server may accept a stream before the leader
     /// observes its renewal.
-    pub(super) fn stream_expiry_ms(&self, server: &str, seen_ms: u64) -> u64 {
+    pub(super) fn stream_expiry(&self, server: &str, seen_at: UnixMillis) -> UnixMillis {
         let known = self.expiries.get(server).copied();
         known
-            .unwrap_or(0)
-            .max(seen_ms.saturating_add(DEFAULT_LEASE_MS))
+            .unwrap_or(UnixMillis::EPOCH)
+            .max(seen_at.saturating_add(DEFAULT_LEASE))
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::duration::Span;
 use manifests::storage::CLAIM_FINALIZER;
 
 use super::{GarbageCollector, is_foreground_deleting, reconcile_write, writes};
@@ -13,10 +14,11 @@ use crate::model::{
 };
 use crate::object_cache::ObjectCache;
 use crate::reconcile::{ReconcileWrite, WorkQueue};
+use crate::time::UnixMillis;
 
 /// How long a deletion waits for a kind to be listed before that kind is reported as blocking it. A
 /// new leader normally lists every kind much sooner.
-const LIST_TIMEOUT_MS: u64 = 30_000;
+const LIST_TIMEOUT: Span = Span::from_secs(30);
 
 /// Tracks the Events about blocked deletions.
 #[derive(Debug)]
@@ -35,7 +37,7 @@ impl Default for BlockedDeletionReports {
         Self {
             pending: BTreeMap::new(),
             last: BTreeMap::new(),
-            unlisted: WorkQueue::with_retry_delay(LIST_TIMEOUT_MS),
+            unlisted: WorkQueue::with_retry_delay(LIST_TIMEOUT),
             waiting: BTreeSet::new(),
         }
     }
@@ -61,8 +63,8 @@ impl BlockedDeletionReports {
         self.last.remove(uid);
     }
 
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        self.unlisted.next_ms()
+    pub(super) fn next_wake(&self) -> Option<UnixMillis> {
+        self.unlisted.next_wake()
     }
 }
 
@@ -73,7 +75,7 @@ impl GarbageCollector {
         cache: &ObjectCache,
         object: &ObjectRef,
         meta: &CachedMeta,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ReconcileWrite> {
         let orphans = meta.finalizers.iter().any(|f| f == ORPHAN_FINALIZER);
         if !is_foreground_deleting(meta) && !orphans {
@@ -82,7 +84,7 @@ impl GarbageCollector {
         if !self.is_synced() {
             self.deferred.insert(object.clone());
             if self.reports.waiting.insert(object.clone()) {
-                self.reports.unlisted.postpone(object.clone(), now_ms);
+                self.reports.unlisted.postpone(object.clone(), now);
             }
             return Vec::new();
         }
@@ -232,8 +234,8 @@ impl GarbageCollector {
     }
 
     /// Reports the deletions that have waited too long for a kind to be listed.
-    pub(super) fn report_unlisted(&mut self, now_ms: u64) {
-        for object in self.reports.unlisted.take_due(now_ms) {
+    pub(super) fn report_unlisted(&mut self, now: UnixMillis) {
+        for object in self.reports.unlisted.take_due(now) {
             self.reports.waiting.remove(&object);
             if self.deferred.contains(&object)
                 && let Some(resource_type) = self.unlisted_type()
@@ -257,7 +259,7 @@ impl GarbageCollector {
     pub(super) fn flush_reports(
         &mut self,
         cache: &ObjectCache,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<ReconcileWrite> {
         let mut writes = Vec::new();
         for (object, text) in std::mem::take(&mut self.reports.pending) {
@@ -268,7 +270,7 @@ impl GarbageCollector {
             if self.reports.last.get(&uid) == Some(&text) {
                 continue;
             }
-            let operation = writes::event(&object, &uid, &text, now_ms);
+            let operation = writes::event(&object, &uid, &text, now);
             let about = ObjectRef {
                 resource_type: ResourceType {
                     api_version: "v1".to_owned(),

@@ -25,7 +25,7 @@ struct GarbageFixture {
     secrets: Arc<ResourceType>,
     /// Owners that were looked up.
     looked_up: Vec<OwnerRef>,
-    now_ms: u64,
+    now: UnixMillis,
 }
 
 impl GarbageFixture {
@@ -38,7 +38,7 @@ impl GarbageFixture {
             maps: Arc::clone(&maps),
             secrets: Arc::clone(&secrets),
             looked_up: Vec::new(),
-            now_ms: 0,
+            now: UnixMillis::EPOCH,
         };
         fixture
             .garbage
@@ -89,7 +89,7 @@ impl GarbageFixture {
             filters: &DeclineFilters::default(),
             queue: &crate::queue::SchedulingQueue::default(),
         };
-        let result = self.garbage.reconcile(cluster, self.now_ms);
+        let result = self.garbage.reconcile(cluster, self.now);
         for effect in result.effects {
             let Effect::VerifyOwners(owners) = effect else {
                 panic!("not the garbage collector's: {effect:?}")
@@ -98,7 +98,7 @@ impl GarbageFixture {
         }
         for write in &result.writes {
             self.garbage
-                .on_write_result(&write.object, &Ok(Vec::new()), 0);
+                .on_write_result(&write.object, &Ok(Vec::new()), UnixMillis::EPOCH);
         }
         let operations = result.writes.iter().flat_map(|write| &write.operations);
         operations
@@ -111,7 +111,7 @@ impl GarbageFixture {
         let looked_up = std::mem::take(&mut self.looked_up);
         assert_eq!(looked_up.len(), 1);
         let responses: Vec<_> = looked_up.into_iter().map(|owner| (owner, exists)).collect();
-        self.garbage.apply_lookups(&responses, self.now_ms);
+        self.garbage.apply_lookups(&responses, self.now);
     }
 }
 
@@ -156,7 +156,7 @@ fn an_unseen_owner_is_looked_up_before_anything_is_deleted() {
     fixture.verify(None);
     assert_eq!(fixture.writes(), [""; 0]);
     assert_eq!(fixture.looked_up, []);
-    fixture.now_ms += 1_000;
+    fixture.now += Span::from_secs(1);
     assert_eq!(fixture.writes(), [""; 0]);
     fixture.verify(Some(false));
     assert_eq!(fixture.writes(), ["Delete leaf"]);
@@ -229,7 +229,7 @@ fn unlistable_kind_is_reported() {
         .set_resource_types(vec![maps, secrets, broken]);
     fixture.config_map(ListWatchEvent::Item, &terminating(&[FOREGROUND_FINALIZER]));
     assert_eq!(fixture.writes(), [""; 0]);
-    fixture.now_ms += 30_000;
+    fixture.now += Span::from_secs(30);
     assert_eq!(fixture.writes(), ["Apply configmaps.uid-root"]);
     assert_eq!(fixture.writes(), [""; 0], "it is reported once");
 }
@@ -297,7 +297,7 @@ fn a_blocked_deletion_is_reported() {
     };
     fixture
         .garbage
-        .on_write_result(&root, &Err(rejection), fixture.now_ms);
+        .on_write_result(&root, &Err(rejection), fixture.now);
     assert!(
         fixture
             .writes()

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectRef};
 use crate::recorder::COMPONENT;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns the operation that deletes a dependent, in the foreground if `foreground` is set. An
@@ -73,7 +74,7 @@ pub(super) fn event(
     object: &ObjectRef,
     uid: &str,
     message: &str,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> TransactionOperation {
     let resource = &object.resource_type;
     let key = &object.key;
@@ -85,6 +86,6 @@ pub(super) fn event(
         message: message.to_owned(),
     };
     let name = format!("{}.{uid}", resource.plural);
-    let event = report.into_event(name, event_source(COMPONENT, None), txn::timestamp(now_ms));
+    let event = report.into_event(name, event_source(COMPONENT, None), txn::timestamp(now));
     event_operation(TransactionVerb::Apply, &event)
 }

@@ -24,6 +24,7 @@ use super::writes::record;
 use crate::effect::EventRecord;
 use crate::model::{CachedGroup, CachedTask};
 use crate::reconcile::ReconcileWrite;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The condition that says whether the tasks match the spec.
@@ -37,7 +38,7 @@ pub(super) fn compute(
     group: &CachedGroup,
     members: &[MemberDiff<'_>],
     rejection: Option<&str>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> TaskGroupStatus {
     let phases: Vec<MemberPhase> = members.iter().map(|member| member.phase).collect();
     let count = |which: fn(&MemberPhase) -> bool| {
@@ -48,7 +49,7 @@ pub(super) fn compute(
         i64::try_from(count).unwrap_or(i64::MAX)
     };
     let phase = phase(&phases, group.has_started());
-    let now = txn::condition_time(now_ms);
+    let now = txn::condition_time(now);
     let mut conditions = group.status.conditions.clone();
     let created = created_condition(group, members, rejection);
     condition::set(&mut conditions, created.into_condition(&now));

@@ -1,5 +1,6 @@
 //! Tests the writes for groups with members in every state.
 
+use manifests::duration::Span;
 use manifests::kinds::GroupMember;
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
@@ -184,7 +185,7 @@ fn a_rejection_is_reported_and_retried() {
     );
     rig.observe("taskgroups", "g", group(&["a"], &written[0]["status"]));
     assert!(rig.writes().is_empty(), "it is reported once");
-    rig.now_ms += 10_000;
+    rig.now += Span::from_secs(10);
     let kinds: Vec<_> = rig
         .writes()
         .iter()

@@ -16,23 +16,23 @@ fn new_leader_gives_every_agent_the_full_heartbeat_timeout() {
     let mut cache = ObjectCache::default();
     cache.apply(
         WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
-        0,
+        UnixMillis::EPOCH,
     );
     for (leading_ms, lost) in [(0, 0), (5_000, 0), (5_001, 1)] {
         let heartbeats = HeartbeatAges {
             leading_ms,
             ..HeartbeatAges::default()
         };
-        let mut liveness = AgentLivenessReconciler::new(5_000);
-        liveness.apply_heartbeats(&cache, &heartbeats, 9_000);
+        let mut liveness = AgentLivenessReconciler::new(Span::from_secs(5));
+        liveness.apply_heartbeats(&cache, &heartbeats, UnixMillis::from_ms(9_000));
         assert_eq!(liveness.transitions.writes.len(), lost, "{leading_ms}");
     }
 }
 
 /// Builds a cache with agent n1, whose process b1 registered and then reported its shutdown.
-fn stopped(phase: AgentPhase, since_ms: i64) -> ObjectCache {
+fn stopped(phase: AgentPhase, since: i64) -> ObjectCache {
     let mut agent = kinds::Agent::new("n1", AgentSpec::default());
-    let since = jiff::Timestamp::from_millisecond(since_ms).unwrap();
+    let since = jiff::Timestamp::from_millisecond(since).unwrap();
     let stopped = json!({ "type": "Ready", "status": "False", "reason": "Stopped" });
     agent.status = Some(AgentStatus {
         phase,
@@ -44,7 +44,7 @@ fn stopped(phase: AgentPhase, since_ms: i64) -> ObjectCache {
     let mut cache = ObjectCache::default();
     cache.apply(
         WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
-        20_000,
+        UnixMillis::from_ms(20_000),
     );
     cache
 }
@@ -66,24 +66,28 @@ fn stopped_agent_is_unreachable_until_a_new_process_heartbeats() {
         let body = turns.first().map(|write| &write.operations[0].body);
         body.map(|body| body["status"].clone())
     };
-    let mut liveness = AgentLivenessReconciler::new(5_000);
+    let mut liveness = AgentLivenessReconciler::new(Span::from_secs(5));
     let cache = stopped(AgentPhase::Ready, 1_000);
-    liveness.handle_shutdown(cache.agents.get("n1").unwrap(), 20_000);
+    liveness.handle_shutdown(cache.agents.get("n1").unwrap(), UnixMillis::from_ms(20_000));
     let first = reported(&mut liveness).unwrap();
     assert_eq!(first["phase"], "Unreachable");
     assert_eq!(first["conditions"][0]["reason"], "Stopped");
     // Its own last heartbeat changes nothing; the first from a new process does.
     let cache = stopped(AgentPhase::Unreachable, 20_000);
     for (boot, phase) in [("b1", None), ("b2", Some("Ready"))] {
-        liveness.apply_heartbeats(&cache, &heartbeat(boot, 100), 20_500);
+        liveness.apply_heartbeats(&cache, &heartbeat(boot, 100), UnixMillis::from_ms(20_500));
         let next = reported(&mut liveness);
         let next = next.as_ref().and_then(|status| status["phase"].as_str());
         assert_eq!(next, phase, "{boot}");
     }
     // A new leader does not know about b1, and decides by time.
     for (age_ms, turns) in [(9_000, 0), (100, 1)] {
-        let mut successor = AgentLivenessReconciler::new(50_000);
-        successor.apply_heartbeats(&cache, &heartbeat("b2", age_ms), 29_000);
+        let mut successor = AgentLivenessReconciler::new(Span::from_secs(50));
+        successor.apply_heartbeats(
+            &cache,
+            &heartbeat("b2", age_ms),
+            UnixMillis::from_ms(29_000),
+        );
         assert_eq!(successor.transitions.writes.len(), turns, "{age_ms}");
     }
 }
@@ -125,14 +129,19 @@ fn the_timeout_continues_under_a_new_leader() {
     let mut cache = stopped(AgentPhase::Ready, 0);
     let since = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(txn::timestamp(20_000));
     cache.recovery.silent_since.insert("n1".to_owned(), since);
-    let liveness = AgentLivenessReconciler::new(75_000);
+    let liveness = AgentLivenessReconciler::new(Span::from_secs(75));
     let agent = cache.agents.get("n1").unwrap();
     for (leading_ms, now_ms, expected) in [
         (9_000, 95_000, false),
         (9_000, 95_001, true),
         (8_000, 99_000, false),
     ] {
-        let has_timed_out = liveness.has_timed_out(&cache, agent, leading_ms, now_ms);
+        let has_timed_out = liveness.has_timed_out(
+            &cache,
+            agent,
+            Span::from_ms(leading_ms),
+            UnixMillis::from_ms(now_ms),
+        );
         assert_eq!(has_timed_out, expected, "{leading_ms} {now_ms}");
     }
 }
@@ -144,7 +153,7 @@ fn frameworks_are_not_notified_while_agents_return_after_an_outage() {
         let mut agent = kinds::Agent::new(name, AgentSpec::default());
         agent.status.get_or_insert_default().phase = AgentPhase::Ready;
         let listed = ListWatchEvent::Item(Box::new(agent));
-        cache.apply(WatchedEvent::Agent(listed), 0);
+        cache.apply(WatchedEvent::Agent(listed), UnixMillis::EPOCH);
     }
     let at = txn::format_micro_time(0);
     let hold =
@@ -154,8 +163,8 @@ fn frameworks_are_not_notified_while_agents_return_after_an_outage() {
         leading_ms: 6_000,
         ..HeartbeatAges::default()
     };
-    let mut liveness = AgentLivenessReconciler::new(5_000);
-    liveness.apply_heartbeats(&cache, &heartbeats, 6_000);
+    let mut liveness = AgentLivenessReconciler::new(Span::from_secs(5));
+    liveness.apply_heartbeats(&cache, &heartbeats, UnixMillis::from_ms(6_000));
     let status = &liveness.transitions.writes[0].operations[0].body["status"];
     assert_eq!(status["conditions"][1]["type"], FRAMEWORKS_NOTIFIED);
 }
@@ -163,12 +172,18 @@ fn frameworks_are_not_notified_while_agents_return_after_an_outage() {
 #[test]
 fn a_timeout_waits_until_the_other_agents_are_heard_after_it() {
     let mut cache = stopped(AgentPhase::Ready, 0);
-    let liveness = AgentLivenessReconciler::new(75_000);
+    let liveness = AgentLivenessReconciler::new(Span::from_secs(75));
     for (heard_ms, expected) in [(94_999, false), (95_000, true)] {
-        cache.agent_contact = crate::object_cache::AgentContact::Until(heard_ms);
+        cache.agent_contact =
+            crate::object_cache::AgentContact::Until(UnixMillis::from_ms(heard_ms));
         let agent = cache.agents.get("n1").unwrap();
         assert_eq!(
-            liveness.has_timed_out(&cache, agent, 80_000, 100_000),
+            liveness.has_timed_out(
+                &cache,
+                agent,
+                Span::from_secs(80),
+                UnixMillis::from_ms(100_000)
+            ),
             expected
         );
     }

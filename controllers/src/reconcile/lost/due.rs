@@ -14,6 +14,7 @@ use super::is_withheld;
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{ObjectCache, object_ref};
 use crate::reconcile::taints;
+use crate::time::{PausedDeadlines, UnixMillis};
 use crate::txn;
 
 /// Tasks that are marked lost together: one task, or all members of a colocated group.
@@ -23,7 +24,7 @@ pub(super) struct ReplacementUnit<'a> {
     /// All tasks of the unit.
     pub(super) tasks: Vec<&'a Arc<CachedTask>>,
     /// When the unit is due for replacement.
-    pub(super) at_ms: u64,
+    pub(super) at: UnixMillis,
 }
 
 impl ReplacementUnit<'_> {
@@ -51,11 +52,11 @@ pub(super) fn replacement_units<'a>(
         let silent = tasks
             .iter()
             .all(|task| task.state == TaskState::Unreachable);
-        if silent && let Some(at_ms) = replacement_ms(cache, agent, &tasks) {
+        if silent && let Some(at) = replacement_at(cache, agent, &tasks) {
             units.push(ReplacementUnit {
                 first: task,
                 tasks,
-                at_ms,
+                at,
             });
         }
     }
@@ -79,14 +80,14 @@ fn colocated_tasks<'a>(
 
 /// Returns the time at which all these tasks may be replaced, or `None` if any of them waits for
 /// the agent indefinitely or there is a hold.
-fn replacement_ms(
+fn replacement_at(
     cache: &ObjectCache,
     agent: &CachedAgent,
     tasks: &[&Arc<CachedTask>],
-) -> Option<u64> {
+) -> Option<UnixMillis> {
     let times = tasks.iter().map(|task| {
         if task.pod.is_some() {
-            return pod_eviction_ms(cache, agent, task);
+            return pod_eviction(cache, agent, task);
         }
         if task.meta.deleting {
             return None;
@@ -97,13 +98,13 @@ fn replacement_ms(
         let span = task.unreachable_timeout.duration(external)?;
         cache
             .recovery
-            .deadline_ms(HoldScope::LostHosts, agent.since_ms, span.ms())
+            .deadline(HoldScope::LostHosts, agent.since, span)
     });
     times.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
 /// A Pod states its timeout as a toleration of the taint that its Node has by now.
-fn pod_eviction_ms(cache: &ObjectCache, agent: &CachedAgent, task: &CachedTask) -> Option<u64> {
+fn pod_eviction(cache: &ObjectCache, agent: &CachedAgent, task: &CachedTask) -> Option<UnixMillis> {
     if task.is_stopping() {
         return None;
     }
@@ -113,9 +114,8 @@ fn pod_eviction_ms(cache: &ObjectCache, agent: &CachedAgent, task: &CachedTask) 
         ..Taint::default()
     };
     let all = [&agent.taints[..], &[unreachable]].concat();
-    let (at_ms, _) =
-        taints::first_eviction(cache, task, &all, HoldScope::LostHosts, agent.since_ms)?;
-    Some(at_ms)
+    let (at, _) = taints::first_eviction(cache, task, &all, HoldScope::LostHosts, agent.since)?;
+    Some(at)
 }
 
 /// Returns the status message of an unreachable task. It says since when the agent has been
@@ -126,11 +126,11 @@ pub(in crate::reconcile) fn unreachable_message(
     task: &Arc<CachedTask>,
 ) -> String {
     let name = &agent.name;
-    let since = txn::format_time(agent.since_ms);
-    let at_ms = replacement_ms(cache, agent, &colocated_tasks(cache, task));
+    let since = txn::format_time(agent.since);
+    let at = replacement_at(cache, agent, &colocated_tasks(cache, task));
     let next = match (
         cache.recovery.held_by(HoldScope::LostHosts),
-        at_ms.map(txn::format_time),
+        at.map(txn::format_time),
     ) {
         _ if task.mesos.is_some() && is_withheld(agent) => {
             "its framework is not notified yet, because the cluster recovers from an outage"

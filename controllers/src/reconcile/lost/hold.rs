@@ -11,6 +11,7 @@ use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileWrite;
 use crate::recovery::withholds_losses;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Why the replacement of tasks is deferred.
@@ -21,20 +22,20 @@ pub(super) enum ReplacementDelay {
     /// The recovery state has a hold.
     Held(OutageCause),
     /// Rate-limited until this time.
-    RateLimited(u64),
+    RateLimited(UnixMillis),
 }
 
 impl ReplacementDelay {
     /// Returns the time of the next check of the agent.
-    pub(super) fn until_ms(self, now_ms: u64) -> Option<u64> {
+    pub(super) fn until(self, now: UnixMillis) -> Option<UnixMillis> {
         match self {
-            Self::AwaitingHeartbeats => Some(now_ms + super::RETRY_DELAY_MS),
+            Self::AwaitingHeartbeats => Some(now + super::RETRY_DELAY),
             Self::Held(_) => None,
-            Self::RateLimited(at_ms) => Some(at_ms),
+            Self::RateLimited(at) => Some(at),
         }
     }
 
-    fn condition(self, agent: &ObjectName, now_ms: u64) -> Option<Condition> {
+    fn condition(self, agent: &ObjectName, now: UnixMillis) -> Option<Condition> {
         let (reason, message) = match self {
             Self::AwaitingHeartbeats => return None,
             Self::Held(cause) => (
@@ -48,12 +49,12 @@ impl ReplacementDelay {
                     cause.describe()
                 ),
             ),
-            Self::RateLimited(at_ms) => (
+            Self::RateLimited(at) => (
                 "OthersFirst",
                 format!(
                     "many hosts were lost, so task replacement is rate-limited: this agent's \
                      tasks are replaced at {}",
-                    txn::format_time(at_ms)
+                    txn::format_time(at)
                 ),
             ),
         };
@@ -62,19 +63,19 @@ impl ReplacementDelay {
             status: "False".to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: Some(txn::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now)),
         })
     }
 }
 
 /// Returns the condition that keeps Mesos frameworks from being notified of an unreachable agent.
-pub(in crate::reconcile) fn withheld_condition(now_ms: u64) -> Condition {
+pub(in crate::reconcile) fn withheld_condition(now: UnixMillis) -> Condition {
     Condition {
         kind: FRAMEWORKS_NOTIFIED.to_owned(),
         status: "False".to_owned(),
         reason: Some("Recovering".to_owned()),
         message: Some("Mesos frameworks would replace tasks that may still be running".to_owned()),
-        last_transition_time: Some(txn::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now)),
     }
 }
 
@@ -91,7 +92,7 @@ pub(super) fn condition_write(
     cache: &ObjectCache,
     agent: &CachedAgent,
     delay: Option<ReplacementDelay>,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<ReconcileWrite> {
     let mut conditions = agent.conditions.clone();
     if !withholds_losses(cache) || agent.is_out_of_service() {
@@ -99,7 +100,7 @@ pub(super) fn condition_write(
     }
     match delay {
         None => conditions.retain(|known| known.kind != TASKS_REPLACED),
-        Some(delay) => _ = condition::set(&mut conditions, delay.condition(&agent.name, now_ms)?),
+        Some(delay) => _ = condition::set(&mut conditions, delay.condition(&agent.name, now)?),
     }
     (conditions != agent.conditions)
         .then(|| ReconcileWrite::status_if_unchanged(agent, &json!({ "conditions": conditions })))

@@ -1,5 +1,9 @@
 //! `ReplacementRateLimiter`: limits how fast the tasks of lost hosts are replaced.
 
+use manifests::duration::Span;
+
+use crate::time::UnixMillis;
+
 /// Number of tasks that may be replaced at once, without delay. It covers the tasks of one large
 /// host, since losing a single host is the usual case.
 const BURST: u64 = 200;
@@ -9,23 +13,23 @@ const BURST: u64 = 200;
 /// At this rate the tasks of a rack are replaced within minutes, without saturating the other hosts
 /// with image pulls and starts. Agents that return meanwhile keep most of their tasks. Deleting the
 /// agents bypasses the limit.
-const MS_PER_TASK: u64 = 100;
+const TIME_PER_TASK: Span = Span::from_ms(100);
 
 /// A first-come, first-served rate limiter for task replacement.
 #[derive(Debug, Default)]
 pub(super) struct ReplacementRateLimiter {
     /// The time at which all reserved replacements would be complete if no burst were allowed.
-    reserved_until_ms: u64,
+    reserved_until: UnixMillis,
 }
 
 impl ReplacementRateLimiter {
     /// Reserves slots for replacing this many tasks. Returns the time at which their replacement
     /// may start.
-    pub(super) fn reserve(&mut self, tasks: usize, now_ms: u64) -> u64 {
-        let from_ms = self.reserved_until_ms.max(now_ms);
+    pub(super) fn reserve(&mut self, tasks: usize, now: UnixMillis) -> UnixMillis {
+        let from = self.reserved_until.max(now);
         let tasks = u64::try_from(tasks).unwrap_or(u64::MAX);
-        self.reserved_until_ms = from_ms.saturating_add(tasks.saturating_mul(MS_PER_TASK));
-        from_ms.saturating_sub(BURST * MS_PER_TASK).max(now_ms)
+        self.reserved_until = from.saturating_add(TIME_PER_TASK.saturating_mul(tasks));
+        from.saturating_sub(TIME_PER_TASK * BURST).max(now)
     }
 }
 
@@ -36,10 +40,15 @@ mod tests {
     #[test]
     fn one_host_is_replaced_at_once_and_a_rack_gradually() {
         let mut pace = ReplacementRateLimiter::default();
-        let turns = [5_000, 100, 100, 100, 200].map(|tasks| pace.reserve(tasks, 1_000_000));
+        let turns = [5_000, 100, 100, 100, 200]
+            .map(|tasks| pace.reserve(tasks, UnixMillis::from_ms(1_000_000)));
         // The first request is never delayed, however large; later ones wait for it.
-        let waits = turns.map(|turn| (turn - 1_000_000) / 1_000);
+        let waits = turns.map(|turn| (turn.ms() - 1_000_000) / 1_000);
         assert_eq!(waits, [0, 480, 490, 500, 510]);
-        assert_eq!(pace.reserve(1, 9_000_000), 9_000_000, "long after");
+        assert_eq!(
+            pace.reserve(1, UnixMillis::from_ms(9_000_000)),
+            UnixMillis::from_ms(9_000_000),
+            "long after"
+        );
     }
 }

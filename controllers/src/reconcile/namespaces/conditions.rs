@@ -15,6 +15,7 @@ use crate::model::{
 };
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileWrite;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The namespace finalizer that these controllers remove themselves. Kubernetes keeps it in
@@ -30,7 +31,7 @@ pub(super) fn write(
     cache: &ObjectCache,
     namespace: &RawObject<Namespace>,
     contents: &NamespaceContents,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<ReconcileWrite> {
     let own = foreign_finalizers(namespace);
     if contents.is_empty() && own.is_empty() {
@@ -51,7 +52,7 @@ pub(super) fn write(
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: Some(txn::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now)),
         };
         changed |= condition::set(&mut conditions, wanted);
     }
@@ -214,7 +215,7 @@ mod tests {
         for (field, value) in more.as_object().unwrap() {
             object[field] = value.clone();
         }
-        RawObject::parse(serde_json::from_value(object).unwrap(), 0)
+        RawObject::parse(serde_json::from_value(object).unwrap(), UnixMillis::EPOCH)
     }
 
     fn contents(resource: &str, names: &[&str], finalizer: &str) -> NamespaceContents {
@@ -238,7 +239,12 @@ mod tests {
 
     /// Returns the type, reason and message of each condition that is True.
     fn reported(namespace: &RawObject<Namespace>, contents: &NamespaceContents) -> Vec<String> {
-        let Some(write) = write(&ObjectCache::default(), namespace, contents, 0) else {
+        let Some(write) = write(
+            &ObjectCache::default(),
+            namespace,
+            contents,
+            UnixMillis::EPOCH,
+        ) else {
             return Vec::new();
         };
         let conditions = &write.operations[0].body["status"]["conditions"];
@@ -301,9 +307,20 @@ mod tests {
     #[test]
     fn unchanged_conditions_are_not_rewritten() {
         let left = contents("configmaps", &["a"], "example.com/f");
-        let first = write(&ObjectCache::default(), &namespace(&json!({})), &left, 0).unwrap();
+        let first = write(
+            &ObjectCache::default(),
+            &namespace(&json!({})),
+            &left,
+            UnixMillis::EPOCH,
+        )
+        .unwrap();
         let status = json!({ "status": first.operations[0].body["status"] });
-        let again = write(&ObjectCache::default(), &namespace(&status), &left, 60_000);
+        let again = write(
+            &ObjectCache::default(),
+            &namespace(&status),
+            &left,
+            UnixMillis::from_ms(60_000),
+        );
         assert_eq!(again, None);
     }
 }

@@ -19,26 +19,30 @@ mod quota;
 use manifests::kinds::{AgentPhase, PlannedAgent, ReservationStatus};
 
 use self::fit::BookingFit;
-pub(in crate::reconcile) use self::fit::displaced_start_ms;
+pub(in crate::reconcile) use self::fit::displaced_start;
 pub(super) use self::fit::displacing_booking;
 use self::quota::{BookingQuota, beyond_limits};
 use super::agent_fit::ReservationShortfall;
 use super::choice::{ReservationChoice, candidates};
 use super::obstacle::ReservationObstacle;
 use super::report::{AdvanceReport, build_advance_status};
-use crate::model::{BOOKING_LEAD_MS, CachedReservation, ObjectName};
+use crate::model::{BOOKING_LEAD, CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns from when agent groups start the hosts that the reservation lacks, or `None` if there is no
 /// group. A host may take its group's `startTimeout`.
-pub(super) fn growth_ms(cache: &ObjectCache, reservation: &CachedReservation) -> Option<u64> {
+pub(super) fn growth_at(
+    cache: &ObjectCache,
+    reservation: &CachedReservation,
+) -> Option<UnixMillis> {
     let groups = cache.agent_groups.iter();
-    let lead_ms = groups
-        .map(|group| group.object.spec.start_timeout().ms())
+    let lead = groups
+        .map(|group| group.object.spec.start_timeout())
         .max()?;
-    Some(reservation.starts_ms?.saturating_sub(lead_ms))
+    Some(reservation.starts_at?.saturating_sub(lead))
 }
 
 /// Computes the status of a reservation that has yet to start. `choice` has no agents yet.
@@ -46,22 +50,22 @@ pub(super) fn compute_status(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
     mut choice: ReservationChoice,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReservationStatus {
-    let growth_ms = growth_ms(cluster.cache, reservation);
+    let growth_at = growth_at(cluster.cache, reservation);
     let fit = BookingFit {
         cluster,
         reservation,
         period: reservation.period(),
-        may_grow: growth_ms.is_some_and(|at_ms| at_ms <= now_ms),
-        now_ms,
+        may_grow: growth_at.is_some_and(|at| at <= now),
+        now,
     };
     if choice.error.is_none() {
         choose(&fit, &mut choice);
     }
     let has_agents = choice.agents.len() >= reservation.count && choice.lacking.is_empty();
     // The owner learns in time that its tasks must end. It keeps the agents meanwhile.
-    if has_agents && fit.period.start_ms <= now_ms.saturating_add(BOOKING_LEAD_MS) {
+    if has_agents && fit.period.start <= now.saturating_add(BOOKING_LEAD) {
         choice.lacking = beyond_limits(&fit, &choice.agents);
     }
     let is_whole = has_agents && choice.lacking.is_empty();
@@ -78,21 +82,21 @@ pub(super) fn compute_status(
         let before = known.iter().find(|agent| agent.name == *name).cloned();
         before.unwrap_or_else(|| PlannedAgent {
             name: name.clone(),
-            since: txn::condition_time(now_ms),
+            since: txn::condition_time(now),
         })
     });
     let may_fit_later = !has_agents && choice.error.is_none();
     let report = AdvanceReport {
         is_whole,
         planned: planned.collect(),
-        earliest_ms: if may_fit_later {
-            earliest::start_ms(&fit)
+        earliest: if may_fit_later {
+            earliest::start(&fit)
         } else {
             None
         },
-        growth_ms: if may_fit_later { growth_ms } else { None },
+        growth_at: if may_fit_later { growth_at } else { None },
     };
-    build_advance_status(reservation, &choice, report, now_ms)
+    build_advance_status(reservation, &choice, report, now)
 }
 
 /// Rejects the new agents of a reservation that has started, as far as its namespace's tasks use the limit.
@@ -100,12 +104,12 @@ pub(super) fn yield_to_own_tasks(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
     choice: &mut ReservationChoice,
-    now_ms: u64,
+    now: UnixMillis,
 ) {
-    if reservation.starts_ms.is_none() || choice.agents == reservation.status.agents {
+    if reservation.starts_at.is_none() || choice.agents == reservation.status.agents {
         return;
     }
-    let fit = BookingFit::at_start(cluster, reservation, now_ms);
+    let fit = BookingFit::at_start(cluster, reservation, now);
     for (agent, limit) in beyond_limits(&fit, &choice.agents) {
         choice.agents.retain(|name| **name != *agent);
         choice.lacking.retain(|(name, _)| *name != agent);

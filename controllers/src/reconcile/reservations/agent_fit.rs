@@ -68,7 +68,7 @@ pub(super) fn check_chosen(
 
 /// Checks that the agent can take any reservation.
 pub(super) fn check_usable(agent: &CachedAgent) -> Result<(), ReservationObstacle> {
-    if agent.phase != AgentPhase::Ready || agent.meta.deleting || agent.ends_ms().is_some() {
+    if agent.phase != AgentPhase::Ready || agent.meta.deleting || agent.ends_at().is_some() {
         return Err(ReservationObstacle::NotReady);
     }
     if agent.unschedulable {
@@ -140,10 +140,10 @@ pub(super) fn check_candidate(
     } else {
         &reservation.resources
     };
-    let leaves_ms = reservation.expires_ms;
-    if let Some(first) = account.bookings_before(leaves_ms).next()
+    let leaves_at = reservation.expires_at;
+    if let Some(first) = account.bookings_before(leaves_at).next()
         && source.is_none()
-        && !(capacity.saturating_sub(&account.booked(leaves_ms))).contains(wanted)
+        && !(capacity.saturating_sub(&account.booked(leaves_at))).contains(wanted)
     {
         let other = first.reservation.clone();
         return Err(ReservationObstacle::Booked(other, first.period));
@@ -152,7 +152,7 @@ pub(super) fn check_candidate(
         return Ok(());
     }
     let bypass = HoldBypass {
-        leaves_ms,
+        leaves_at,
         ..HoldBypass::default()
     };
     let left = bypass.leave(account, &reservation.pool, &capacity);
@@ -169,7 +169,7 @@ fn reservable(
     reservation: &CachedReservation,
     agent: &str,
 ) -> Resources {
-    if reservation.starts_ms.is_some() {
+    if reservation.starts_at.is_some() {
         // It was booked first. A nomination will get the capacity of its victims.
         let nominations = account.holds().keys().filter(|key| is_nomination(key));
         let without = nominations.fold(account.clone(), |left, key| left.with_hold(key, None));
@@ -259,7 +259,7 @@ fn check_no_other_reservation(
 ) -> Result<(), ReservationObstacle> {
     // One with a start was booked before any nomination.
     let holds = account.holds().iter();
-    let mut holds = holds.filter(|(key, _)| reservation.starts_ms.is_none() || !is_nomination(key));
+    let mut holds = holds.filter(|(key, _)| reservation.starts_at.is_none() || !is_nomination(key));
     let other = holds
         .find(|(key, _)| **key != reservation.key && Some(*key) != reservation.parent.as_ref());
     match other {

@@ -16,6 +16,7 @@ use crate::ledger::{Ledger, is_within};
 use crate::model::{CachedAgent, CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
+use crate::time::UnixMillis;
 
 /// The agents chosen for a reservation, and the reasons why the other agents were not chosen.
 #[derive(Debug, Default)]
@@ -40,20 +41,20 @@ pub(super) struct ReservationChoice {
 pub(super) fn compute_status(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReservationStatus {
-    let mut status = choose_and_report(cluster, reservation, now_ms);
-    advance::extension::set_end(cluster, reservation, &mut status, now_ms);
+    let mut status = choose_and_report(cluster, reservation, now);
+    advance::extension::set_end(cluster, reservation, &mut status, now);
     status
 }
 
 fn choose_and_report(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReservationStatus {
     // A finalizer can keep the object, but others have been promised the resources.
-    let origin = if reservation.has_expired(now_ms) {
+    let origin = if reservation.has_expired(now) {
         Err("it has expired".to_owned())
     } else {
         ReservationOrigin::resolve(cluster.cache, reservation)
@@ -65,14 +66,14 @@ fn choose_and_report(
     };
     // The clock of a new leader may be behind the one that has seen it start.
     let has_started = reservation.status.phase.is_some() && !reservation.status.is_ahead();
-    if reservation.starts_ms.is_some_and(|ms| now_ms < ms) && !has_started {
-        return advance::compute_status(cluster, reservation, choice, now_ms);
+    if reservation.starts_at.is_some_and(|start| now < start) && !has_started {
+        return advance::compute_status(cluster, reservation, choice, now);
     }
     if let Ok(origin) = origin {
-        choose(cluster, (reservation, &origin), &mut choice, now_ms);
-        advance::yield_to_own_tasks(cluster, reservation, &mut choice, now_ms);
+        choose(cluster, (reservation, &origin), &mut choice, now);
+        advance::yield_to_own_tasks(cluster, reservation, &mut choice, now);
     }
-    build_status(reservation, &choice, now_ms)
+    build_status(reservation, &choice, now)
 }
 
 /// Keeps the previously chosen agents while they satisfy the current spec, and adds others. An agent that
@@ -81,11 +82,11 @@ fn choose(
     cluster: &ReconcileContext<'_>,
     (reservation, origin): (&CachedReservation, &ReservationOrigin<'_>),
     choice: &mut ReservationChoice,
-    now_ms: u64,
+    now: UnixMillis,
 ) {
     let cache = cluster.cache;
     let ledger = &*cluster.ledger;
-    let spare = choice.keep_chosen(cache, ledger, (reservation, origin), now_ms);
+    let spare = choice.keep_chosen(cache, ledger, (reservation, origin), now);
     choice.waiting = cluster
         .demands
         .explanation(&reservation_owner(&reservation.key))
@@ -164,9 +165,9 @@ fn is_pool_missing(cache: &ObjectCache, reservation: &CachedReservation) -> bool
 pub(super) fn holds_too_much(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> bool {
-    if reservation.meta.deleting && reservation.has_expired(now_ms) {
+    if reservation.meta.deleting && reservation.has_expired(now) {
         return reservation.all_agents().next().is_some();
     }
     if reservation.status.agents.is_empty() {
@@ -177,7 +178,7 @@ pub(super) fn holds_too_much(
     ReservationOrigin::resolve(cluster.cache, reservation).is_err()
         || agents.any(|agent| {
             let account = cluster.ledger.account(&agent.as_str().into());
-            displacing_booking(cluster.cache, (agent, account), reservation, now_ms).is_some()
+            displacing_booking(cluster.cache, (agent, account), reservation, now).is_some()
                 || headroom.admit(agent).is_err()
         })
 }
@@ -190,7 +191,7 @@ impl ReservationChoice {
         cache: &ObjectCache,
         ledger: &Ledger,
         (reservation, origin): (&CachedReservation, &ReservationOrigin<'_>),
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Vec<(ObjectName, ReservationObstacle)> {
         let mut spare = Vec::new();
         for name in reservation.all_agents() {
@@ -199,7 +200,7 @@ impl ReservationChoice {
                 continue;
             };
             let account = ledger.account(&agent.name);
-            if let Some(first) = displacing_booking(cache, (name, account), reservation, now_ms) {
+            if let Some(first) = displacing_booking(cache, (name, account), reservation, now) {
                 let obstacle = ReservationObstacle::Booked(first.reservation.clone(), first.period);
                 self.rejected.push((agent.name.clone(), obstacle));
                 continue;

@@ -10,6 +10,7 @@ use crate::demand::GuaranteeHeadroom;
 use crate::model::{CachedReservation, ObjectKey};
 use crate::object_cache::CacheChange;
 use crate::reconcile::{ReconcileContext, ReconcileResult};
+use crate::time::UnixMillis;
 
 /// Those that have yet to pass the check.
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ impl EnlargedReservations {
         &mut self,
         cluster: &ReconcileContext<'_>,
         result: &mut ReconcileResult,
-        now_ms: u64,
+        now: UnixMillis,
     ) {
         self.0.retain(|key| {
             let Some(reservation) = cluster.cache.reservations.get(key) else {
@@ -45,7 +46,7 @@ impl EnlargedReservations {
             if choice.rejected.is_empty() {
                 return false;
             }
-            let status = report::build_status(reservation, &choice, now_ms);
+            let status = report::build_status(reservation, &choice, now);
             result.records.extend(report::events(reservation, &status));
             result.writes.push(report::write(reservation, &status));
             true

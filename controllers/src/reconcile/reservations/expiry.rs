@@ -1,33 +1,35 @@
 //! Reservation expiry (`spec.expiresAt`).
 
 use manifests::condition::{self, Condition};
+use manifests::duration::Span;
 
 use super::report::reservation_event;
 use crate::effect::EventRecord;
 use crate::model::CachedReservation;
 use crate::object_cache::object_ref;
 use crate::reconcile::ReconcileWrite;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// How long before expiry the `Expiring` condition is set.
-const NOTICE_MS: u64 = 600_000;
+const NOTICE: Span = Span::from_mins(10);
 
 /// The condition type that announces the expiry.
 pub(super) const EXPIRING: &str = "Expiring";
 
 /// Returns when the `Expiring` condition is due, or else when the reservation expires.
-pub(super) fn next_ms(reservation: &CachedReservation, now_ms: u64) -> Option<u64> {
-    let end_ms = reservation.expires_ms?;
-    let times = [end_ms.saturating_sub(NOTICE_MS), end_ms];
-    times.into_iter().find(|at_ms| *at_ms > now_ms)
+pub(super) fn next_wake(reservation: &CachedReservation, now: UnixMillis) -> Option<UnixMillis> {
+    let end = reservation.expires_at?;
+    let times = [end.saturating_sub(NOTICE), end];
+    times.into_iter().find(|at| *at > now)
 }
 
 /// Returns the deletion and the Event for an expired reservation.
 pub(super) fn delete_if_expired(
     reservation: &CachedReservation,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<(ReconcileWrite, EventRecord)> {
-    reservation.expires_ms.filter(|end_ms| *end_ms <= now_ms)?;
+    reservation.expires_at.filter(|end| *end <= now)?;
     let version = Some(reservation.meta.version);
     let operation = txn::delete(
         "reservations",
@@ -50,10 +52,10 @@ pub(super) fn delete_if_expired(
 pub(super) fn update_expiring_condition(
     reservation: &CachedReservation,
     conditions: &mut Vec<Condition>,
-    now_ms: u64,
+    now: UnixMillis,
 ) {
-    let near = |end_ms: &u64| end_ms.saturating_sub(NOTICE_MS) <= now_ms;
-    let Some(end_ms) = reservation.expires_ms.filter(near) else {
+    let near = |end: &UnixMillis| end.saturating_sub(NOTICE) <= now;
+    let Some(end) = reservation.expires_at.filter(near) else {
         conditions.retain(|known| known.kind != EXPIRING);
         return;
     };
@@ -61,8 +63,8 @@ pub(super) fn update_expiring_condition(
         kind: EXPIRING.to_owned(),
         status: "True".to_owned(),
         reason: Some("ExpiresAt".to_owned()),
-        message: Some(format!("is deleted at {}", txn::format_time(end_ms))),
-        last_transition_time: Some(txn::condition_time(now_ms)),
+        message: Some(format!("is deleted at {}", txn::format_time(end))),
+        last_transition_time: Some(txn::condition_time(now)),
     };
     condition::set(conditions, wanted);
 }

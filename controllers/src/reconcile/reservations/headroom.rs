@@ -30,13 +30,13 @@ impl<'a> ReservationHeadroom<'a> {
             self_and_ancestors(&reservation.pool).filter_map(|name| cluster.cache.pools.get(name));
         let levels = pools.filter(|pool| !pool.limits.is_empty()).map(|pool| {
             // It was promised its resources whatever others would run in the pool at its start.
-            if let Some(start_ms) = reservation.starts_ms {
+            if let Some(start) = reservation.starts_at {
                 let counts = |other: &CachedReservation| {
                     other.key != reservation.key
-                        && other.starts_ms.is_some()
+                        && other.starts_at.is_some()
                         && is_within(&other.pool, &pool.name)
                 };
-                let period = Period::instant(start_ms);
+                let period = Period::instant(start);
                 let others = reserved_during(cluster.cache, cluster.ledger, period, counts);
                 return (&**pool, others);
             }

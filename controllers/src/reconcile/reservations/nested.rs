@@ -103,7 +103,7 @@ impl<'a> ReservationOrigin<'a> {
         }
         let is_there = reservation.is_on(agent);
         let age = |reservation: &CachedReservation| {
-            (reservation.meta.created_ms, reservation.key.clone())
+            (reservation.meta.created_at, reservation.key.clone())
         };
         // If this reservation is already on the agent, only older children of the same parent take
         // precedence over it.

@@ -4,6 +4,7 @@ use manifests::resources::{ResourceShortfall, amount_text};
 
 use crate::fairness::LimitExceeded;
 use crate::model::{ObjectKey, Period};
+use crate::time::UnixMillis;
 use crate::txn::format_time;
 
 /// Why an agent cannot hold a reservation.
@@ -46,7 +47,7 @@ pub(super) enum ReservationObstacle {
     /// Another reservation has the resources during this period.
     Booked(ObjectKey, Period),
     /// This task may still run at the start. It is gone at this time, if that is certain.
-    Running(ObjectKey, Option<u64>),
+    Running(ObjectKey, Option<UnixMillis>),
     /// The agent has a maintenance window in the reservation's period.
     Maintenance(Period),
     /// The agent's host is starting.
@@ -124,8 +125,8 @@ impl ReservationObstacle {
                     describe_period(*period)
                 )
             }
-            Self::Running(task, gone_ms) => {
-                let until = gone_ms.map(|ms| format!("may run until {}", format_time(ms)));
+            Self::Running(task, gone_at) => {
+                let until = gone_at.map(|at| format!("may run until {}", format_time(at)));
                 let until = until.unwrap_or_else(|| "has no time limit".to_owned());
                 format!("runs {}, which {until}", task.describe("task", namespace))
             }
@@ -145,8 +146,8 @@ impl ReservationObstacle {
 }
 
 /// Formats ` from START until END`, without what the period does not have.
-fn describe_period(Period { start_ms, end_ms }: Period) -> String {
-    let from = (start_ms > 0).then(|| format!(" from {}", format_time(start_ms)));
-    let until = (end_ms < u64::MAX).then(|| format!(" until {}", format_time(end_ms)));
+fn describe_period(Period { start, end }: Period) -> String {
+    let from = (start > UnixMillis::EPOCH).then(|| format!(" from {}", format_time(start)));
+    let until = (end < UnixMillis::NEVER).then(|| format!(" until {}", format_time(end)));
     from.into_iter().chain(until).collect()
 }

@@ -45,5 +45,5 @@ impl PassScope {
 
 /// Whether the reservation neither displaces others nor is a part of one.
 fn is_independent(reservation: &CachedReservation) -> bool {
-    !reservation.exclusive && reservation.starts_ms.is_none() && reservation.parent.is_none()
+    !reservation.exclusive && reservation.starts_at.is_none() && reservation.parent.is_none()
 }

@@ -12,6 +12,7 @@ use super::obstacle::ReservationObstacle;
 use crate::effect::EventRecord;
 use crate::model::{CachedReservation, ObjectName};
 use crate::reconcile::ReconcileWrite;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Maximum number of agents that a status message lists individually. If there are more, they are
@@ -25,7 +26,7 @@ const POOL_MISSING: &str = "PoolMissing";
 pub(super) fn build_status(
     reservation: &CachedReservation,
     choice: &ReservationChoice,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReservationStatus {
     let bound = u32::try_from(choice.agents.len()).unwrap_or(u32::MAX);
     let whole = choice.lost == 0 && choice.lacking.is_empty() && choice.error.is_none();
@@ -64,7 +65,7 @@ pub(super) fn build_status(
         },
         conditions: reservation.status.conditions.clone(),
     };
-    with_conditions(status, reservation, choice, now_ms)
+    with_conditions(status, reservation, choice, now)
 }
 
 /// What is known about a reservation before its start.
@@ -73,8 +74,8 @@ pub(super) struct AdvanceReport {
     pub(super) is_whole: bool,
     pub(super) planned: Vec<PlannedAgent>,
     /// If it is not: when it would fit, and from when agent groups start hosts for it.
-    pub(super) earliest_ms: Option<u64>,
-    pub(super) growth_ms: Option<u64>,
+    pub(super) earliest: Option<UnixMillis>,
+    pub(super) growth_at: Option<UnixMillis>,
 }
 
 /// Builds the status of a reservation that has yet to start.
@@ -82,20 +83,20 @@ pub(super) fn build_advance_status(
     reservation: &CachedReservation,
     choice: &ReservationChoice,
     report: AdvanceReport,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReservationStatus {
     let phase = if report.is_whole {
         ReservationStatus::CONFIRMED
     } else {
         ReservationStatus::UNCONFIRMED
     };
-    let is_growing = report.growth_ms.is_some_and(|at_ms| at_ms <= now_ms);
+    let is_growing = report.growth_at.is_some_and(|at| at <= now);
     let message = (!report.is_whole).then(|| {
         let found = choice.agents.len() - choice.lacking.len();
         let count = reservation.count;
         let reasons = explain(choice, &reservation.key.namespace);
-        let earliest = report.earliest_ms.map(txn::format_time);
-        let growth = report.growth_ms.map(txn::format_time);
+        let earliest = report.earliest.map(txn::format_time);
+        let growth = report.growth_at.map(txn::format_time);
         let parts = [
             Some(format!("{found} of {count} agents: {reasons}")),
             earliest.map(|at| format!("it would fit from {at}")),
@@ -109,12 +110,7 @@ pub(super) fn build_advance_status(
     } else {
         phase
     };
-    let confirmed = new_condition(
-        ReservationStatus::CONFIRMED,
-        report.is_whole,
-        reason,
-        now_ms,
-    );
+    let confirmed = new_condition(ReservationStatus::CONFIRMED, report.is_whole, reason, now);
     let confirmed = Condition {
         message: message.clone(),
         ..confirmed
@@ -123,21 +119,21 @@ pub(super) fn build_advance_status(
     let status = ReservationStatus {
         phase: Some(phase.to_owned()),
         planned: report.planned,
-        earliest_start: report.earliest_ms.map(txn::condition_time),
+        earliest_start: report.earliest.map(txn::condition_time),
         message,
         conditions,
         ..ReservationStatus::default()
     };
-    with_conditions(status, reservation, choice, now_ms)
+    with_conditions(status, reservation, choice, now)
 }
 
-pub(super) fn new_condition(kind: &str, is_true: bool, reason: &str, now_ms: u64) -> Condition {
+pub(super) fn new_condition(kind: &str, is_true: bool, reason: &str, now: UnixMillis) -> Condition {
     Condition {
         kind: kind.to_owned(),
         status: if is_true { "True" } else { "False" }.to_owned(),
         reason: Some(reason.to_owned()),
         message: None,
-        last_transition_time: Some(txn::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now)),
     }
 }
 
@@ -146,40 +142,44 @@ fn with_conditions(
     mut status: ReservationStatus,
     reservation: &CachedReservation,
     choice: &ReservationChoice,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> ReservationStatus {
     let phase = status.phase.as_deref().unwrap_or_default();
     let bound = Condition {
         message: status.message.clone(),
-        ..new_condition("Bound", phase == "Bound", phase, now_ms)
+        ..new_condition("Bound", phase == "Bound", phase, now)
     };
-    if reservation.starts_ms.is_some() && !status.is_ahead() {
+    if reservation.starts_at.is_some() && !status.is_ahead() {
         // Scripts that wait for the confirmation must not miss it because the reservation has started.
         let is_kept = phase == "Bound" || !status.planned.is_empty();
-        let confirmed = new_condition(ReservationStatus::CONFIRMED, is_kept, phase, now_ms);
+        let confirmed = new_condition(ReservationStatus::CONFIRMED, is_kept, phase, now);
         condition::set(&mut status.conditions, confirmed);
     }
     condition::set(&mut status.conditions, bound);
-    update_expiring_condition(reservation, &mut status.conditions, now_ms);
+    update_expiring_condition(reservation, &mut status.conditions, now);
     let warning = choice.is_pool_missing.then(|| {
         let pool = &reservation.pool;
         format!("pool {pool} does not exist, so no task can use the reserved resources")
     });
-    update_pool_condition(&mut status.conditions, warning.clone(), now_ms);
+    update_pool_condition(&mut status.conditions, warning.clone(), now);
     let message = status.message.take().into_iter().chain(warning);
     status.message = message.reduce(|first, second| format!("{first}; {second}"));
     status
 }
 
 /// Sets the `PoolMissing` condition, or removes it if there is no warning.
-fn update_pool_condition(conditions: &mut Vec<Condition>, warning: Option<String>, now_ms: u64) {
+fn update_pool_condition(
+    conditions: &mut Vec<Condition>,
+    warning: Option<String>,
+    now: UnixMillis,
+) {
     if warning.is_none() {
         conditions.retain(|known| known.kind != POOL_MISSING);
         return;
     }
     let wanted = Condition {
         message: warning,
-        ..new_condition(POOL_MISSING, true, "PoolNotFound", now_ms)
+        ..new_condition(POOL_MISSING, true, "PoolNotFound", now)
     };
     condition::set(conditions, wanted);
 }

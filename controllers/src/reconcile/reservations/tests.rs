@@ -20,6 +20,6 @@ fn agents_are_rechecked_only_after_capacity_may_have_been_freed() {
     );
     for _ in 0..50 {
         let result = fixture.reconcile();
-        assert_eq!((result.writes.len(), result.wake_ms), (0, None));
+        assert_eq!((result.writes.len(), result.wake_at), (0, None));
     }
 }

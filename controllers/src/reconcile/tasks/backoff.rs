@@ -6,16 +6,17 @@ use manifests::lifecycle::{self, TaskState};
 use serde_json::json;
 
 use crate::model::CachedTask;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Resets a pending task's `notBefore` to what its spec allows.
-pub(super) fn shorten(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
+pub(super) fn shorten(task: &CachedTask, now: UnixMillis) -> Option<Vec<TransactionOperation>> {
     if task.state != TaskState::Pending || task.meta.deleting {
         return None;
     }
 
-    let due_ms = task.capped_backoff_end_ms?;
-    let until = lifecycle::not_before(due_ms, now_ms).map(txn::format_time);
+    let due_at = task.capped_backoff_end?;
+    let until = lifecycle::not_before(due_at.ms(), now.ms()).map(txn::format_time);
     let body =
         json!({ "metadata": txn::task_preconditions(task), "status": { "notBefore": until } });
     Some(vec![txn::patch_status("tasks", &task.key, body)])

@@ -13,7 +13,7 @@ pub(super) fn report_eviction(task: &CachedTask) -> Option<Vec<TransactionOperat
     let eviction = task.eviction.as_ref()?;
     let last = task.state == TaskState::Killed
         && eviction.attempt == task.attempt
-        && task.retry_at_ms.is_none();
+        && task.retry_at.is_none();
     // The task's status text once the eviction has been reported: the eviction's message, or else
     // its reason.
     let expected_text = eviction.message.as_ref().unwrap_or(&eviction.reason);

@@ -6,16 +6,17 @@ use manifests::lifecycle::{self, TaskState};
 use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns the operations that finalise a deleted or killed task, or `None` if it needs none.
-pub(super) fn finalize(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
+pub(super) fn finalize(task: &CachedTask, now: UnixMillis) -> Option<Vec<TransactionOperation>> {
     let over = task.state.is_terminal() || task.state == TaskState::Pending;
     if task.meta.deleting && over && task.meta.finalizers.iter().any(|f| f == AGENT_FINALIZER) {
         return Some(vec![remove_agent_finalizer(task)]);
     }
     if task.killed && task.state == TaskState::Pending && !task.meta.deleting {
-        return Some(vec![kill(task, now_ms)]);
+        return Some(vec![kill(task, now)]);
     }
     None
 }
@@ -35,7 +36,7 @@ pub(in crate::reconcile) fn remove_agent_finalizer(task: &CachedTask) -> Transac
 
 /// Returns the write that sets a pending task's state to `Killed`. The task is not bound to an
 /// agent, so no agent will write that status.
-fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
+fn kill(task: &CachedTask, now: UnixMillis) -> TransactionOperation {
     let state = TaskState::Killed;
     let reason = "KilledBeforeStart";
     let message = "killed before it was placed";
@@ -44,10 +45,10 @@ fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
         "source": "Controller",
         "reason": reason,
         "message": message,
-        "finishedAt": txn::format_micro_time(now_ms),
+        "finishedAt": txn::format_micro_time(now),
         "notBefore": Value::Null,
         "waiting": Value::Null,
-        "conditions": lifecycle::terminal_conditions(state, Some(reason), Some(message), Some(&txn::condition_time(now_ms))),
+        "conditions": lifecycle::terminal_conditions(state, Some(reason), Some(message), Some(&txn::condition_time(now))),
     });
     let body = json!({ "metadata": txn::task_preconditions(task), "status": status });
     txn::patch_status("tasks", &task.key, body)

@@ -5,18 +5,19 @@ use manifests::lifecycle::{self, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// Returns the operations that requeue a terminated task, if it is to be retried.
 ///
 /// `lifecycle::should_retry` decided whether to retry when the termination was observed. The
 /// operations increment `attempt`, so that the agent treats the next run as new.
-pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
+pub(super) fn retry(task: &CachedTask, now: UnixMillis) -> Option<Vec<TransactionOperation>> {
     if !task.state.is_terminal() || task.meta.deleting {
         return None;
     }
 
-    let at = task.retry_at_ms?;
+    let at = task.retry_at?;
     let finalizers: Vec<&String> = task
         .meta
         .finalizers
@@ -54,7 +55,7 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
         "reason": reason,
         "message": format!("run {attempt} ended as {}{obstacle}; {follows}", task.state),
         "attempt": attempt,
-        "notBefore": lifecycle::not_before(at, now_ms).map(txn::format_time),
+        "notBefore": lifecycle::not_before(at.ms(), now.ms()).map(txn::format_time),
         "startedAt": Value::Null,
         "finishedAt": Value::Null,
         "boundAt": Value::Null,
@@ -69,7 +70,7 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
             "type": "Scheduled",
             "status": "False",
             "reason": reason,
-            "lastTransitionTime": txn::format_time(now_ms),
+            "lastTransitionTime": txn::format_time(now),
         }],
     });
     if let Some(since) = task.retry_base_attempt {

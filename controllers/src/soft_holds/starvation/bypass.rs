@@ -1,5 +1,6 @@
 //! Which of the held capacity a unit or an offer may take.
 
+use manifests::duration::Span;
 use manifests::kinds::{Preemption, RunTime, Scheduler};
 use manifests::resources::{Ratio, Resources};
 
@@ -10,6 +11,7 @@ use crate::model::CachedPool;
 use crate::object_cache::ObjectCache;
 use crate::placement::HoldBypass;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::time::UnixMillis;
 
 impl StarvationHolds {
     /// Whether capacity is held for this unit. That is not so for a smaller guess of its size.
@@ -24,7 +26,7 @@ impl StarvationHolds {
         &self,
         unit: &SchedulingUnit,
         pool: RunTime,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> HoldBypass {
         let first = unit.tasks.first().map(|task| &task.key);
         let mut rest = self.units.iter();
@@ -35,10 +37,10 @@ impl StarvationHolds {
             guarantees: false,
             daemons: unit.tasks.iter().all(|task| task.is_daemon()),
             starved: own.into_iter().chain(later).map(StarvedUnit::id).collect(),
-            delays_ms: None,
-            ends_ms: unit.ends_ms(pool, now_ms),
-            leaves_ms: unit.leaves_ms(pool, false, now_ms),
-            stops_ms: unit.stops_ms(pool, now_ms),
+            delays_by: None,
+            ends_at: unit.ends_at(pool, now),
+            leaves_at: unit.leaves_at(pool, false, now),
+            stops_at: unit.stops_at(pool, now),
         }
     }
 
@@ -49,24 +51,24 @@ impl StarvationHolds {
         (cache, shares, queue): (&ObjectCache, &Shares, &SchedulingQueue),
         pool: &CachedPool,
         unit: &SchedulingUnit,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> HoldBypass {
         let run_time = cache.run_time_of(&pool.name);
         if unit.is_critical() {
             return HoldBypass {
                 guarantees: true,
-                ..self.full_bypass(unit, run_time, now_ms)
+                ..self.full_bypass(unit, run_time, now)
             };
         }
-        let mut bypass = self.own_bypass(unit, run_time, now_ms);
-        bypass.leaves_ms = unit.leaves_ms(run_time, true, now_ms);
+        let mut bypass = self.own_bypass(unit, run_time, now);
+        bypass.leaves_at = unit.leaves_at(run_time, true, now);
         if self.units.is_empty() {
             return bypass;
         }
         let Some(task) = unit.tasks.first() else {
             return bypass;
         };
-        bypass.delays_ms = delay_ms(cache, unit, run_time);
+        bypass.delays_by = delay(cache, unit, run_time);
         let own = queue.contender(shares, &task.framework, &pool.name, unit);
         let size = shares.share_of(&unit.total());
         let later = self.units.iter().filter(|starved| {
@@ -89,16 +91,16 @@ impl StarvationHolds {
         &self,
         shares: &Shares,
         to: &Contender,
-        leaves_ms: Option<u64>,
-        delays_ms: Option<u64>,
+        leaves_at: Option<UnixMillis>,
+        delays_by: Option<Span>,
     ) -> HoldBypass {
         let later = self.units.iter().filter(|starved| {
             starved.contender.framework != to.framework
                 && goes_before(shares, to, Ratio::ZERO, starved)
         });
         HoldBypass {
-            leaves_ms,
-            delays_ms,
+            leaves_at,
+            delays_by,
             starved: later.map(StarvedUnit::id).collect(),
             ..HoldBypass::default()
         }
@@ -110,11 +112,11 @@ impl StarvationHolds {
         &self,
         unit: &SchedulingUnit,
         pool: RunTime,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> HoldBypass {
         HoldBypass {
-            leaves_ms: unit.leaves_ms(pool, true, now_ms),
-            stops_ms: unit.stops_ms(pool, now_ms),
+            leaves_at: unit.leaves_at(pool, true, now),
+            stops_at: unit.stops_at(pool, now),
             daemons: true,
             starved: self.units.iter().map(StarvedUnit::id).collect(),
             ..HoldBypass::default()
@@ -133,22 +135,24 @@ impl StarvationHolds {
         self.units.iter().find(|starved| {
             let theirs = &starved.contender;
             let held = (&*theirs.pool, starved.unit.running_count());
-            bypass.waits_for(&starved.id(), starved.start_ms, starved.backfill_run_ms)
+            bypass.waits_for(&starved.id(), starved.start, starved.backfill_duration)
                 && !(shares.within_limits_besides(pool, amount, &theirs.pool, &starved.total)
                     && (count == 0 || shares.within_caps_besides((pool, count), held)))
         })
     }
 }
 
-/// See [`HoldBypass::delays_ms`].
-fn delay_ms(cache: &ObjectCache, unit: &SchedulingUnit, pool: RunTime) -> Option<u64> {
+/// See [`HoldBypass::delays_by`].
+fn delay(cache: &ObjectCache, unit: &SchedulingUnit, pool: RunTime) -> Option<Span> {
     let framework = cache.frameworks.get(&unit.tasks.first()?.framework)?;
     let mut tasks = unit.tasks.iter();
     // An offer has the same terms for all of its tasks, so it cannot mark one as evictable.
     let is_evictable = framework.scheduler == Scheduler::Builtin
         && pool.min.is_none()
         && tasks.all(|task| task.is_revocable() || task.is_movable_service());
-    is_evictable.then_some(0).or_else(|| unit.run_ms(pool))
+    is_evictable
+        .then_some(Span::ZERO)
+        .or_else(|| unit.run_duration(pool))
 }
 
 /// Whether a request of another framework, with the dominant share `size`, may take what is held

@@ -1,5 +1,6 @@
 //! `HoldPlanner`: which of the starved units get holds, and on which agents.
 
+use manifests::duration::Span;
 use manifests::resources::Resources;
 
 use super::{StarvedUnit, UNITS_MAX};
@@ -11,7 +12,7 @@ use crate::soft_holds::earliest_fit::{EarliestFit, EarliestFitInput};
 use crate::soft_holds::runs::{ExpectedRuns, StartEstimate};
 
 /// How long a unit that should fit at once may take to start. An offer in its way can stay for 30 s.
-const START_DELAY_MAX_MS: u64 = 40_000;
+const START_DELAY_MAX: Span = Span::from_secs(40);
 
 /// The state of one plan.
 pub(super) struct HoldPlanner<'a> {
@@ -64,9 +65,9 @@ impl HoldPlanner<'_> {
             return None;
         }
         let run_time = self.runs.cache.run_time_of(&ahead.contender.pool);
-        let free_ms = ahead.unit.ends_ms(run_time, ahead.start_ms?)?;
+        let free_at = ahead.unit.ends_at(run_time, ahead.start?)?;
         let mut fit = self.choose_agents(&starved, own.map(StarvedUnit::id).collect())?;
-        fit.start = StartEstimate::At(fit.start.known_ms()?.max(free_ms));
+        fit.start = StartEstimate::At(fit.start.known_at()?.max(free_at));
         starved.rank = ahead.rank + 1;
         Some(self.hold(starved, fit))
     }
@@ -77,13 +78,13 @@ impl HoldPlanner<'_> {
         starved: &StarvedUnit,
         ahead: Vec<StarvedId>,
     ) -> Option<EarliestFit> {
-        let ExpectedRuns { cache, now_ms, .. } = *self.runs;
+        let ExpectedRuns { cache, now, .. } = *self.runs;
         let unit = &starved.unit;
         let pool = &starved.contender.pool;
         let members = unit.members(self.ledger.total())?;
         let bypass = HoldBypass {
             starved: ahead,
-            leaves_ms: unit.leaves_ms(cache.run_time_of(pool), true, now_ms),
+            leaves_at: unit.leaves_at(cache.run_time_of(pool), true, now),
             ..HoldBypass::default()
         };
         let input = EarliestFitInput {
@@ -96,7 +97,7 @@ impl HoldPlanner<'_> {
             bypass: &bypass,
             awaits_bookings: false,
             trusts_guesses: true,
-            now_ms,
+            now,
         };
         let known = self
             .before
@@ -108,12 +109,12 @@ impl HoldPlanner<'_> {
             (kept, new) => kept.or(new)?,
         };
         // A later start that is certain is better than what backfill could make of an unknown one.
-        if best.start.known_ms().is_none() {
+        if best.start.known_at().is_none() {
             let wary = EarliestFitInput {
                 trusts_guesses: false,
                 ..input
             };
-            let latest = StartEstimate::At(now_ms + starved.backfill_run_ms);
+            let latest = StartEstimate::At(now + starved.backfill_duration);
             let certain = wary.earliest_on(best.agents.keys(), self.work);
             best = certain.filter(|fit| fit.start <= latest).unwrap_or(best);
         }
@@ -129,22 +130,21 @@ impl HoldPlanner<'_> {
     fn should_move(&self, starved: &StarvedUnit, kept: &EarliestFit, new: &EarliestFit) -> bool {
         // Known starts count that capacity. The choice then does not depend on when plans were made,
         // which a forecast cannot know.
-        if kept.start.known_ms().is_some() && new.start.known_ms().is_some() {
+        if kept.start.known_at().is_some() && new.start.known_at().is_some() {
             return new.start <= kept.start;
         }
-        let wait_ms = |fit: &EarliestFit| fit.start.ms().saturating_sub(self.runs.now_ms);
-        let since_ms = starved.unit.wait_start_ms();
+        let wait = |fit: &EarliestFit| fit.start.at().saturating_since(self.runs.now);
+        let since = starved.unit.wait_start();
         let mut runs = kept.agents.keys().flat_map(|agent| self.runs.on(agent));
         // The hold would leave its own backfill behind, admit more on the new agents, and so on for ever.
-        let would_cycle = new.start.known_ms().is_none()
-            && runs.any(|run| {
-                run.started_ms > since_ms && run.end.known_ms() == Some(kept.start.ms())
-            });
-        wait_ms(new) < wait_ms(kept) / 2 && !would_cycle
+        let would_cycle = new.start.known_at().is_none()
+            && runs
+                .any(|run| run.started_at > since && run.end.known_at() == Some(kept.start.at()));
+        wait(new) < wait(kept) / 2 && !would_cycle
     }
 
     fn hold(&mut self, mut starved: StarvedUnit, fit: EarliestFit) -> StarvedUnit {
-        starved.start_ms = fit.start.known_ms();
+        starved.start = fit.start.known_at();
         // Other pools may use the agents for as long as the unit waits for its own pool's limit.
         if fit.is_limited {
             return starved;
@@ -152,22 +152,22 @@ impl HoldPlanner<'_> {
         // The estimate adds up what placement may not combine, such as two reservations. A start that is
         // always now would admit no backfill, and keep the agents idle.
         if fit.is_immediate && starved.rank == 0 {
-            let now_ms = self.runs.now_ms;
+            let now = self.runs.now;
             let known = self
                 .before
                 .iter()
                 .find(|previous| previous.task() == starved.task());
-            let stuck_ms = known
-                .and_then(|previous| previous.stuck_ms)
-                .unwrap_or(now_ms + START_DELAY_MAX_MS);
-            starved.stuck_ms = Some(stuck_ms);
-            starved.start_ms.take_if(|_| stuck_ms <= now_ms);
+            let stuck_at = known
+                .and_then(|previous| previous.stuck_at)
+                .unwrap_or(now + START_DELAY_MAX);
+            starved.stuck_at = Some(stuck_at);
+            starved.start.take_if(|_| stuck_at <= now);
         }
         let owner = SoftHoldOwner::Starved(starved.id());
         for (agent, resources) in fit.agents {
             let hold = SoftHold {
-                backfill_until_ms: starved.start_ms,
-                backfill_run_ms: starved.backfill_run_ms,
+                backfill_until: starved.start,
+                backfill_duration: starved.backfill_duration,
                 ending: self.ending_on(&agent, &starved),
                 ..SoftHold::new(owner.clone(), starved.contender.pool.clone(), resources)
             };
@@ -187,8 +187,7 @@ impl HoldPlanner<'_> {
             return Resources::default();
         }
         let runs = self.runs.on(agent).into_iter();
-        let ending =
-            runs.filter(|run| run.deadline_ms.is_some() && run.deadline_ms <= starved.start_ms);
+        let ending = runs.filter(|run| run.deadline.is_some() && run.deadline <= starved.start);
         sum_scalars(ending.map(|run| run.resources))
     }
 }

@@ -210,7 +210,7 @@ impl MeasuredCluster {
         self.request_count += 1;
         transaction.request_id = Some(self.request_count.to_string());
         let body = serde_json::to_vec(&transaction).expect("a transaction is plain data");
-        let reviewer = &mut |review| self.controllers.review_launch(review, self.now_ms);
+        let reviewer = &mut |review| self.controllers.review_launch(review, self.now_ms.into());
         let now = timestamp(self.now_ms);
         let served = self.api.serve_reviewed(user, body.into(), now, reviewer);
         let (response, changes) = served.map_err(|error| failure_status(&error))?;

@@ -40,8 +40,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "declined resources are offered again immediately",
         "allocator/offers/filters.rs",
-        ".filter(|(until, _)| *until > now_ms)",
-        ".filter(|(until, _)| *until < now_ms)",
+        ".filter(|(until, _)| *until > now)",
+        ".filter(|(until, _)| *until < now)",
     ),
     (
         "a gang that does not fit keeps its partial placement",

@@ -143,7 +143,7 @@ impl ReplayDriver<'_> {
         let now = txn::timestamp(self.now_ms);
         let scores = session
             .wants_scores(now)
-            .then(|| self.core.score_offers(&key, self.now_ms));
+            .then(|| self.core.score_offers(&key, self.now_ms.into()));
         for request in session.step(&mut **scheduler, scores.flatten().unwrap_or_default(), now) {
             let mut next = Some(request);
             while let Some(request) = next.take() {
@@ -189,7 +189,7 @@ impl ReplayDriver<'_> {
             }
             others.push(operation);
         }
-        let reviewer = &mut |review| self.core.review_launch(review, self.now_ms);
+        let reviewer = &mut |review| self.core.review_launch(review, self.now_ms.into());
         offers::accept_all(&mut self.server, &others, &accepts, reviewer)
     }
 }

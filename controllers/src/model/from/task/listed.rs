@@ -10,6 +10,7 @@ use serde_json::Result;
 use super::{CommonTaskParts, hide_pod_owner};
 use crate::model::from::topology::has_topology;
 use crate::model::{Cacheable, CachedTask};
+use crate::time::UnixMillis;
 
 const VARYING_FIELDS: &[VaryingField<TaskInParts>] = &[
     ("metadata.resourceVersion", |parts, text| {
@@ -114,16 +115,16 @@ impl TaskListParser {
         Self(ListDecoder::new(VARYING_FIELDS))
     }
 
-    pub(crate) fn parse(&mut self, json: &[u8], now_ms: u64) -> Result<CachedTask> {
+    pub(crate) fn parse(&mut self, json: &[u8], now: UnixMillis) -> Result<CachedTask> {
         let parts = self.0.decode(utf8(json)?, TaskInParts::decode)?;
         // With a topology, the shape depends on annotations, labels and uid.
         if parts.has_topology || has_topology(&parts.task.metadata) {
-            return Ok(CachedTask::parse(codec::from_slice(json)?, now_ms));
+            return Ok(CachedTask::parse(codec::from_slice(json)?, now));
         }
         Ok(CachedTask::from_parts(
             &parts.task,
             parts.common.clone(),
-            now_ms,
+            now,
         ))
     }
 }
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
     use crate::model::ShapeInterner;
 
-    const NOW_MS: u64 = 2_000_000_000_000;
+    const NOW: UnixMillis = UnixMillis::from_ms(2_000_000_000_000);
 
     /// Tasks with different numbers differ in every varying field. Two in a row have equal labels.
     fn task(number: u32) -> Value {
@@ -187,7 +188,7 @@ mod tests {
         let mut parser = TaskListParser::new();
         let [first, second] = [1, 2].map(|number| {
             parser
-                .parse(task(number).to_string().as_bytes(), NOW_MS)
+                .parse(task(number).to_string().as_bytes(), NOW)
                 .unwrap()
         });
         assert!(Arc::ptr_eq(&first.shape, &second.shape));
@@ -225,9 +226,9 @@ mod tests {
                 if matches!(number, 0..3 | 6) {
                     *task.pointer_mut(pointer).unwrap() = value.clone();
                 }
-                let mut listed = parser.parse(task.to_string().as_bytes(), NOW_MS).unwrap();
+                let mut listed = parser.parse(task.to_string().as_bytes(), NOW).unwrap();
                 listed.intern(None, &mut listed_shapes);
-                let mut watched = CachedTask::parse(codec::from_value(&task).unwrap(), NOW_MS);
+                let mut watched = CachedTask::parse(codec::from_value(&task).unwrap(), NOW);
                 watched.intern(None, &mut watched_shapes);
                 assert_eq!(listed, watched, "{pointer}");
             }

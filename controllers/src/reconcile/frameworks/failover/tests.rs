@@ -15,21 +15,21 @@ fn framework(mesos: bool, failover: &str, status: &Value) -> CachedFramework {
     if mesos {
         object["spec"]["mesos"] = json!({});
     }
-    CachedFramework::parse(serde_json::from_value(object).unwrap(), 0)
+    CachedFramework::parse(serde_json::from_value(object).unwrap(), UnixMillis::EPOCH)
 }
 
-/// Builds a connection whose state has not changed for `for_ms`.
-fn connection(connected: bool, for_ms: u64) -> Value {
-    let since = txn::format_micro_time(NOW - for_ms);
+/// Builds a connection whose state has not changed for `duration`.
+fn connection(connected: bool, duration: Span) -> Value {
+    let since = txn::format_micro_time(UnixMillis::from_ms(NOW) - duration);
     json!({ "connection": {
         "stream": "s", "server": "s1", "connected": connected, "since": since,
     } })
 }
 
-/// Builds an observation from this leader's initial list, `ago_ms` ago.
-fn listed(ago_ms: u64) -> ConnectionObservation {
+/// Builds an observation from this leader's initial list, `ago` ago.
+fn listed(ago: Span) -> ConnectionObservation {
     ConnectionObservation {
-        at_ms: NOW - ago_ms,
+        at: UnixMillis::from_ms(NOW) - ago,
         changed: false,
     }
 }
@@ -40,36 +40,46 @@ fn framework_terminates_after_the_failover_timeout() {
     let ahead = txn::format_micro_time(NOW + 3_600_000);
     let ahead = json!({ "connection": { "stream": "s", "since": ahead } });
     let undated = json!({ "connection": { "stream": "s" } });
-    let blockers = |ms: u64| FailoverAction::Wait(Some(ms));
+    let blockers = |ms: u64| FailoverAction::Wait(Some(UnixMillis::from_ms(ms)));
     let table = [
         // Without a timeout: ten seconds by the leader's own clock, regardless of the status.
-        ("0s", connection(false, 9_000), 9_000, blockers(NOW + 1_000)),
         (
             "0s",
-            connection(false, 60_000),
+            connection(false, Span::from_secs(9)),
             9_000,
             blockers(NOW + 1_000),
         ),
         (
             "0s",
-            connection(false, 10_000),
+            connection(false, Span::from_secs(60)),
+            9_000,
+            blockers(NOW + 1_000),
+        ),
+        (
+            "0s",
+            connection(false, Span::from_secs(10)),
             10_000,
             FailoverAction::Terminate,
         ),
         // With a timeout, regardless of which leader saw the disconnect.
         (
             "60s",
-            connection(false, 59_000),
+            connection(false, Span::from_secs(59)),
             20_000,
             blockers(NOW + 1_000),
         ),
         (
             "60s",
-            connection(false, 60_000),
+            connection(false, Span::from_secs(60)),
             20_000,
             FailoverAction::Terminate,
         ),
-        ("60s", connection(false, 60_000), 0, blockers(NOW + 10_000)),
+        (
+            "60s",
+            connection(false, Span::from_secs(60)),
+            0,
+            blockers(NOW + 10_000),
+        ),
         ("0s", undated, 9_000, FailoverAction::Disconnect),
         ("0s", ahead, 9_000, FailoverAction::Disconnect),
         // Never connected.
@@ -86,8 +96,8 @@ fn framework_terminates_after_the_failover_timeout() {
             None,
             &RecoveryStatus::default(),
             AgentContact::NotExpected,
-            listed(seen_ms),
-            NOW,
+            listed(Span::from_ms(seen_ms)),
+            UnixMillis::from_ms(NOW),
         );
         assert_eq!(outcome, expected, "{text}");
     }
@@ -98,8 +108,8 @@ fn framework_terminates_after_the_failover_timeout() {
         None,
         &RecoveryStatus::default(),
         AgentContact::NotExpected,
-        listed(NOW),
-        NOW,
+        listed(Span::from_ms(NOW)),
+        UnixMillis::from_ms(NOW),
     );
     assert_eq!(outcome, FailoverAction::Wait(None), "others are not ended");
 }
@@ -108,13 +118,13 @@ fn framework_terminates_after_the_failover_timeout() {
 fn a_teardown_waits_until_the_agents_are_heard_after_the_timeout() {
     let is_ended = [NOW - 3_001, NOW - 3_000].map(|heard_ms| {
         decide(
-            &framework(true, "60s", &connection(false, 63_000)),
+            &framework(true, "60s", &connection(false, Span::from_secs(63))),
             &ServerLeases::default(),
             None,
             &RecoveryStatus::default(),
-            AgentContact::Until(heard_ms),
-            listed(63_000),
-            NOW,
+            AgentContact::Until(UnixMillis::from_ms(heard_ms)),
+            listed(Span::from_secs(63)),
+            UnixMillis::from_ms(NOW),
         ) == FailoverAction::Terminate
     });
     assert_eq!(is_ended, [false, true]);
@@ -122,8 +132,8 @@ fn a_teardown_waits_until_the_agents_are_heard_after_the_timeout() {
 
 #[test]
 fn an_outage_does_not_use_up_the_failover_timeout() {
-    let time = |ago_ms: u64| txn::format_micro_time(NOW - ago_ms);
-    let outage = json!({ "cause": "NoLeader", "from": time(100_000), "until": time(20_000) });
+    let time = |ago: Span| txn::format_micro_time(UnixMillis::from_ms(NOW) - ago);
+    let outage = json!({ "cause": "NoLeader", "from": time(Span::from_secs(100)), "until": time(Span::from_secs(20)) });
     let recovery = serde_json::from_value(json!({ "outages": [outage] })).unwrap();
     for (failover, away_ms, left_ms) in [
         // The outage disconnected the scheduler, whose backoff is long by now.
@@ -133,19 +143,19 @@ fn an_outage_does_not_use_up_the_failover_timeout() {
         // It was away before, and keeps the rest of its timeout.
         ("2m", 190_000, 10_000),
     ] {
-        let framework = framework(true, failover, &connection(false, away_ms));
+        let framework = framework(true, failover, &connection(false, Span::from_ms(away_ms)));
         let action = decide(
             &framework,
             &ServerLeases::default(),
             None,
             &recovery,
             AgentContact::NotExpected,
-            listed(20_000),
-            NOW,
+            listed(Span::from_secs(20)),
+            UnixMillis::from_ms(NOW),
         );
         assert_eq!(
             action,
-            FailoverAction::Wait(Some(NOW + left_ms)),
+            FailoverAction::Wait(Some(UnixMillis::from_ms(NOW + left_ms))),
             "{failover} {away_ms}"
         );
     }
@@ -159,7 +169,13 @@ fn the_backoff_of_a_scheduler_grows_through_outages_in_a_row() {
             json!({ "cause": "NoLeader", "from": time(*from), "until": time(*until) })
         });
         let status = json!({ "outages": outages.collect::<Vec<_>>() });
-        latest_reconnect_ms(&serde_json::from_value(status).unwrap(), 100_000).unwrap() / 1_000
+        latest_reconnect(
+            &serde_json::from_value(status).unwrap(),
+            UnixMillis::from_ms(100_000),
+        )
+        .unwrap()
+        .ms()
+            / 1_000
     };
     assert_eq!(reconnect_s(&[(100, 160)]), 360);
     assert_eq!(
@@ -175,20 +191,23 @@ fn the_backoff_of_a_scheduler_grows_through_outages_in_a_row() {
 fn observed_disconnect_is_timed_by_the_leaders_clock() {
     let seen = ConnectionObservation {
         changed: true,
-        ..listed(9_000)
+        ..listed(Span::from_secs(9))
     };
     for (away_ms, expected) in [
-        (14_000, FailoverAction::Wait(Some(NOW + 51_000))),
+        (
+            14_000,
+            FailoverAction::Wait(Some(UnixMillis::from_ms(NOW + 51_000))),
+        ),
         (900_000, FailoverAction::Disconnect),
     ] {
         let outcome = decide(
-            &framework(true, "60s", &connection(false, away_ms)),
+            &framework(true, "60s", &connection(false, Span::from_ms(away_ms))),
             &ServerLeases::default(),
             None,
             &RecoveryStatus::default(),
             AgentContact::NotExpected,
             seen,
-            NOW,
+            UnixMillis::from_ms(NOW),
         );
         assert_eq!(outcome, expected);
     }
@@ -198,15 +217,15 @@ fn observed_disconnect_is_timed_by_the_leaders_clock() {
 fn framework_is_disconnected_when_its_servers_lease_expires() {
     let away = [9_999, 10_000].map(|ago_ms| {
         // Its server's Lease is not renewed, so the status is ignored.
-        let framework = framework(true, "0s", &connection(true, 60_000));
+        let framework = framework(true, "0s", &connection(true, Span::from_secs(60)));
         decide(
             &framework,
             &ServerLeases::default(),
             None,
             &RecoveryStatus::default(),
             AgentContact::NotExpected,
-            listed(ago_ms),
-            NOW,
+            listed(Span::from_ms(ago_ms)),
+            UnixMillis::from_ms(NOW),
         ) == FailoverAction::Disconnect
     });
     assert_eq!(away, [false, true]);

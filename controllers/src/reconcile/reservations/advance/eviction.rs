@@ -6,46 +6,46 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::{AgentPhase, PlannedAgent, Scheduler};
 use manifests::resources::Resources;
 
 use super::fit::BookingFit;
 use super::handover::StayingTask;
 use crate::evict::{EvictionCause, evicted_together};
-use crate::model::{
-    CachedAgent, CachedReservation, CachedTask, OFFER_LEAD_MS, Period, sum_scalars,
-};
+use crate::model::{CachedAgent, CachedReservation, CachedTask, OFFER_LEAD, Period, sum_scalars};
 use crate::reconcile::pending_evictions::PendingEvictions;
 use crate::reconcile::reservations::agent_fit::is_foreign;
 use crate::reconcile::{ReconcileContext, ReconcileResult};
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// How long after its time an eviction still counts as punctual.
-const EVICTION_DELAY_MS: u64 = 1_000;
+const EVICTION_DELAY: Span = Span::from_secs(1);
 
 /// Hands over, evicts and rescinds what is due on the reservation's agents. Returns when more is due.
 pub(in crate::reconcile::reservations) fn clear_planned_agents(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
     (evictions, result): (&mut PendingEvictions, &mut ReconcileResult),
-    now_ms: u64,
-) -> Option<u64> {
+    now: UnixMillis,
+) -> Option<UnixMillis> {
     let cache = cluster.cache;
-    let start_ms = reservation.starts_ms?;
-    let fit = BookingFit::at_start(cluster, reservation, now_ms);
-    if reservation.period().overlaps(Period::instant(now_ms)) {
+    let start = reservation.starts_at?;
+    let fit = BookingFit::at_start(cluster, reservation, now);
+    if reservation.period().overlaps(Period::instant(now)) {
         result.writes.extend(fit.handovers());
     }
-    let last_offer_ms = start_ms.saturating_sub(OFFER_LEAD_MS);
-    let mut due = vec![last_offer_ms];
+    let last_offer = start.saturating_sub(OFFER_LEAD);
+    let mut due = vec![last_offer];
     for planned in &reservation.status.planned {
         let agent = cache.agents.get(&*planned.name);
         let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Ready) else {
             continue;
         };
-        if last_offer_ms < now_ms {
+        if last_offer < now {
             let account = cluster.ledger.account(&agent.name);
-            let booked = account.booked(Some(start_ms.saturating_add(1)));
+            let booked = account.booked(Some(start.saturating_add(Span::from_ms(1))));
             let lacking = booked.saturating_sub(&account.free(&None));
             let offers = cluster.offers.on_agent(&agent.name);
             let in_the_way =
@@ -55,24 +55,23 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
                 .extend(in_the_way.map(|offer| offer.key.clone()));
         }
         for task in in_the_way(&fit, agent, planned) {
-            let evict_ms = start_ms.saturating_sub(task.stop_ms());
-            due.push(evict_ms);
-            if evict_ms <= now_ms && !task.is_stopping_promptly() && !evictions.contains(&task.key)
-            {
+            let evict_at = start.saturating_sub(task.stop_duration());
+            due.push(evict_at);
+            if evict_at <= now && !task.is_stopping_promptly() && !evictions.contains(&task.key) {
                 let message = format!(
                     "stopped for {}, which starts at {}",
                     reservation.key.describe("reservation", &task.key.namespace),
-                    txn::format_time(start_ms)
+                    txn::format_time(start)
                 );
                 let tasks = evicted_together(cache, task);
                 let cause = EvictionCause::Reserved;
-                evictions.request_eviction(&tasks, cause, &message, now_ms, result);
+                evictions.request_eviction(&tasks, cause, &message, now, result);
             }
         }
     }
     due.into_iter()
-        .filter(|at_ms| *at_ms >= now_ms)
-        .map(|at_ms| at_ms.max(now_ms + 1))
+        .filter(|at| *at >= now)
+        .map(|at| at.max(now + Span::from_ms(1)))
         .min()
 }
 
@@ -101,7 +100,7 @@ fn in_the_way<'a>(
             !task.is_revocable(),
             !was_warned,
             !task.is_movable_service(),
-            Reverse(task.started_ms),
+            Reverse(task.started_at),
         )
     });
     tasks.retain(
@@ -127,18 +126,18 @@ fn in_the_way<'a>(
 
 /// Whether the task's grace period may last beyond the start, so that a quicker task should go instead.
 fn is_too_late(fit: &BookingFit<'_>, task: &CachedTask) -> bool {
-    let evicted_ms = if task.is_preempted()
+    let evicted = if task.is_preempted()
         && let Some(eviction) = &task.eviction
         && let Some(at) = &eviction.at
     {
-        u64::try_from(at.0.as_millisecond()).ok()
+        UnixMillis::checked_from_timestamp(at.0)
     } else {
         None
     };
-    let gone_ms = evicted_ms
-        .unwrap_or(fit.now_ms)
-        .saturating_add(task.stop_ms());
+    let gone_at = evicted
+        .unwrap_or(fit.now)
+        .saturating_add(task.stop_duration());
     // Once the reservation has started, every task would be too late. Count none as late then, so
     // that tasks that are already stopping, and will end soonest, are not passed over.
-    fit.now_ms < fit.period.start_ms && fit.period.start_ms + EVICTION_DELAY_MS < gone_ms
+    fit.now < fit.period.start && fit.period.start + EVICTION_DELAY < gone_at
 }

@@ -12,6 +12,7 @@ use crate::model::{CachedAgent, CachedReservation, Period};
 use crate::reconcile::ReconcileContext;
 use crate::reconcile::reservations::obstacle::ReservationObstacle;
 use crate::reconcile::reservations::report::new_condition;
+use crate::time::UnixMillis;
 use crate::txn;
 
 /// The condition that says whether the last extension was granted.
@@ -22,19 +23,19 @@ pub(in crate::reconcile::reservations) fn set_end(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
     status: &mut ReservationStatus,
-    now_ms: u64,
+    now: UnixMillis,
 ) {
-    if reservation.starts_ms.is_none() {
+    if reservation.starts_at.is_none() {
         return;
     }
     // The status has whole seconds.
-    let requested_ms = reservation.requested_end_ms.map(|ms| ms - ms % 1_000);
-    status.ends_at = requested_ms.map(txn::condition_time);
+    let requested_at = reservation.requested_end.map(UnixMillis::whole_second);
+    status.ends_at = requested_at.map(txn::condition_time);
     let period = Period {
-        start_ms: reservation.period().end_ms,
-        end_ms: requested_ms.unwrap_or(u64::MAX),
+        start: reservation.period().end,
+        end: requested_at.unwrap_or(UnixMillis::NEVER),
     };
-    if period.end_ms <= period.start_ms {
+    if period.end <= period.start {
         // A refused extension may have been withdrawn.
         status
             .conditions
@@ -43,23 +44,23 @@ pub(in crate::reconcile::reservations) fn set_end(
     }
     let fit = BookingFit {
         period,
-        ..BookingFit::at_start(cluster, reservation, now_ms)
+        ..BookingFit::at_start(cluster, reservation, now)
     };
     let Some(conflict) = first_conflict(&fit, status) else {
         condition::set(
             &mut status.conditions,
-            new_condition(EXTENDED, true, EXTENDED, now_ms),
+            new_condition(EXTENDED, true, EXTENDED, now),
         );
         return;
     };
-    let end = txn::format_time(period.start_ms);
+    let end = txn::format_time(period.start);
     let message = format!("it still ends at {end}: {conflict}; set an earlier spec.expiresAt");
-    status.ends_at = Some(txn::condition_time(period.start_ms));
+    status.ends_at = Some(txn::condition_time(period.start));
     let messages = status.message.take().into_iter().chain([message.clone()]);
     status.message = Some(Vec::from_iter(messages).join("; "));
     let refused = Condition {
         message: Some(message),
-        ..new_condition(EXTENDED, false, "ExtensionConflict", now_ms)
+        ..new_condition(EXTENDED, false, "ExtensionConflict", now)
     };
     condition::set(&mut status.conditions, refused);
 }
@@ -67,7 +68,7 @@ pub(in crate::reconcile::reservations) fn set_end(
 /// Describes the first agent that the reservation cannot keep for the `added` period.
 fn first_conflict(added: &BookingFit<'_>, status: &ReservationStatus) -> Option<String> {
     let period = Period {
-        end_ms: added.period.end_ms,
+        end: added.period.end,
         ..added.reservation.period()
     };
     let whole = BookingFit { period, ..*added };
@@ -86,11 +87,7 @@ fn check_agent(added: &BookingFit<'_>, agent: &CachedAgent) -> Result<(), Reserv
     let taken = added.check_schedule(agent)?;
     // The tasks fit beside this reservation, but a later one may have counted on its end.
     let mut bookings = added.cluster.ledger.account(&agent.name).bookings().iter();
-    if bookings.any(|booking| {
-        added
-            .period
-            .overlaps(Period::instant(booking.period.start_ms))
-    }) {
+    if bookings.any(|booking| added.period.overlaps(Period::instant(booking.period.start))) {
         added.check_tasks(agent, &taken)
     } else {
         Ok(())

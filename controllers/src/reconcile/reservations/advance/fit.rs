@@ -1,6 +1,5 @@
 //! Checks whether an agent will have a reservation's resources free for a period.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{AgentPhase, PlannedAgent};
 use manifests::resources::Resources;
 
@@ -14,6 +13,7 @@ use crate::reconcile::reservations::agent_fit::{
     ReservationShortfall, check_attributes, check_usable, fits, is_foreign,
 };
 use crate::reconcile::reservations::obstacle::ReservationObstacle;
+use crate::time::UnixMillis;
 
 /// A reservation, and the period for which it is tried.
 #[derive(Clone, Copy)]
@@ -23,7 +23,7 @@ pub(super) struct BookingFit<'a> {
     pub(super) period: Period,
     /// Whether its start is so near that any host of an agent group may be kept for it.
     pub(super) may_grow: bool,
-    pub(super) now_ms: u64,
+    pub(super) now: UnixMillis,
 }
 
 impl<'a> BookingFit<'a> {
@@ -31,14 +31,14 @@ impl<'a> BookingFit<'a> {
     pub(super) fn at_start(
         cluster: &'a ReconcileContext<'a>,
         reservation: &'a CachedReservation,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Self {
         Self {
             cluster,
             reservation,
-            period: Period::instant(reservation.period().start_ms.max(now_ms)),
+            period: Period::instant(reservation.period().start.max(now)),
             may_grow: false,
-            now_ms,
+            now,
         }
     }
 
@@ -131,8 +131,8 @@ impl<'a> BookingFit<'a> {
 
     /// A reservation without an end would meet every window, so only its start counts.
     fn check_maintenance(&self, agent: &CachedAgent) -> Result<(), ReservationObstacle> {
-        let period = match self.period.end_ms {
-            u64::MAX => Period::instant(self.period.start_ms),
+        let period = match self.period.end {
+            UnixMillis::NEVER => Period::instant(self.period.start),
             _ => self.period,
         };
         match maintenance_periods(agent).find(|window| window.overlaps(period)) {
@@ -148,8 +148,8 @@ impl<'a> BookingFit<'a> {
         taken: &Resources,
     ) -> Result<(), ReservationObstacle> {
         let is_gone = |task: &CachedTask| {
-            let gone_ms = self.gone_ms(task);
-            gone_ms.is_some_and(|at_ms| at_ms <= self.period.start_ms)
+            let gone_at = self.gone_at(task);
+            gone_at.is_some_and(|at| at <= self.period.start)
         };
         let staying = self
             .staying(agent)
@@ -177,7 +177,7 @@ impl<'a> BookingFit<'a> {
             {
                 return Err(ReservationObstacle::Running(
                     task.key.clone(),
-                    self.gone_ms(task),
+                    self.gone_at(task),
                 ));
             }
         }
@@ -202,71 +202,73 @@ impl<'a> BookingFit<'a> {
 
     /// Returns by when the task is gone for certain. An estimate is no certainty, and neither is
     /// `spec.killed`, which its owner can unset.
-    pub(super) fn gone_ms(&self, task: &CachedTask) -> Option<u64> {
-        let stops_ms = if task.meta.deleting
+    pub(super) fn gone_at(&self, task: &CachedTask) -> Option<UnixMillis> {
+        let stops_at = if task.meta.deleting
             || task.is_evicting()
             || self.reservation.may_always_evict(task)
         {
-            self.now_ms
+            self.now
         } else if task.is_active() && !task.is_service {
-            self.cluster.ledger.deadline_ms(task)?
+            self.cluster.ledger.deadline(task)?
         } else {
             return None;
         };
-        Some(stops_ms.saturating_add(task.stop_ms()))
+        Some(stops_at.saturating_add(task.stop_duration()))
     }
 
     /// Whether the run reaches its time limit by the start.
     pub(super) fn reaches_limit(&self, task: &CachedTask) -> bool {
-        task.deadline_ms()
-            .is_some_and(|ms| ms <= self.period.start_ms)
+        task.deadline().is_some_and(|end| end <= self.period.start)
     }
 
     /// Whether its time limit is still ahead, and ends the task with its grace period by the start.
     pub(super) fn ends_in_time(&self, task: &CachedTask) -> bool {
-        let deadline_ms = self.cluster.ledger.deadline_ms(task);
-        let deadline_ms = deadline_ms.filter(|ms| self.now_ms < *ms && !task.is_service);
-        deadline_ms.is_some_and(|ms| ms.saturating_add(task.stop_ms()) <= self.period.start_ms)
+        let deadline = self.cluster.ledger.deadline(task);
+        let deadline = deadline.filter(|deadline| self.now < *deadline && !task.is_service);
+        deadline.is_some_and(|deadline| {
+            deadline.saturating_add(task.stop_duration()) <= self.period.start
+        })
     }
 
     /// Whether the task is evicted if it is in the way at the start.
     pub(super) fn may_evict(&self, task: &CachedTask, planned: &PlannedAgent) -> bool {
-        self.reservation
-            .may_evict(task, planned, self.period.start_ms)
+        self.reservation.may_evict(task, planned, self.period.start)
     }
 }
 
 /// Returns the start of the first booking that does not fit because the running task is still there.
-pub(in crate::reconcile) fn displaced_start_ms(
+pub(in crate::reconcile) fn displaced_start(
     cluster: &ReconcileContext<'_>,
     agent: &CachedAgent,
     task: &CachedTask,
-    now_ms: u64,
-) -> Option<u64> {
+    now: UnixMillis,
+) -> Option<UnixMillis> {
     let bookings = cluster.ledger.account(&agent.name).bookings().iter();
     let mut booked =
         bookings.filter_map(|booking| cluster.cache.reservations.get(&booking.reservation));
     let displaced = booked.find(|reservation| {
-        let fit = BookingFit::at_start(cluster, reservation, now_ms);
+        let fit = BookingFit::at_start(cluster, reservation, now);
         let competes = |staying: &StayingTask<'_>| {
             staying.task.key == task.key && (reservation.exclusive || !staying.unreserved.is_zero())
         };
         let check = || fit.check_tasks(agent, &fit.check_schedule(agent)?);
         !fit.ends_in_time(task) && fit.staying(agent).iter().any(competes) && check().is_err()
     });
-    displaced?.starts_ms
+    displaced?.starts_at
 }
 
 /// Returns the agent's maintenance windows.
 pub(super) fn maintenance_periods(agent: &CachedAgent) -> impl Iterator<Item = Period> {
     agent.maintenance.iter().map(|window| Period {
-        start_ms: window.from.as_ref().map_or(0, time_ms),
-        end_ms: window.until.as_ref().map_or(u64::MAX, time_ms),
+        start: window
+            .from
+            .as_ref()
+            .map_or(UnixMillis::EPOCH, UnixMillis::from),
+        end: window
+            .until
+            .as_ref()
+            .map_or(UnixMillis::NEVER, UnixMillis::from),
     })
-}
-
-fn time_ms(time: &Time) -> u64 {
-    u64::try_from(time.0.as_millisecond()).unwrap_or(0)
 }
 
 /// Returns what is reserved on an agent now or later. The holds of nominations and static reservations
@@ -290,14 +292,14 @@ pub(in crate::reconcile::reservations) fn displacing_booking<'a>(
     cache: &ObjectCache,
     (agent, account): (&str, &'a AgentAccount),
     reservation: &CachedReservation,
-    now_ms: u64,
+    now: UnixMillis,
 ) -> Option<&'a Booking> {
-    let now = Period::instant(now_ms);
+    let now = Period::instant(now);
     let mut started = account
         .bookings()
         .iter()
         .filter(|booking| booking.period.overlaps(now));
-    let booking = started.find(|_| reservation.starts_ms.is_none())?;
+    let booking = started.find(|_| reservation.starts_at.is_none())?;
     let all = holds_and_bookings(cache, account);
     let all = all
         .iter()

@@ -68,11 +68,7 @@ impl<'a> BookingFit<'a> {
         let cache = self.cluster.cache;
         let account = self.cluster.ledger.account(&agent.name);
         let mut all = holds_and_bookings(cache, account);
-        all.retain(|booking| {
-            booking
-                .period
-                .overlaps(Period::instant(self.period.start_ms))
-        });
+        all.retain(|booking| booking.period.overlaps(Period::instant(self.period.start)));
         // Those without a start lose the agent if they are in the way, the last changed first.
         let booking = account
             .bookings()
@@ -82,7 +78,7 @@ impl<'a> BookingFit<'a> {
             .holds()
             .keys()
             .filter_map(|key| cache.reservations.get(key));
-        let mut yielding = Vec::from_iter(holders.filter(|holder| holder.starts_ms.is_none()));
+        let mut yielding = Vec::from_iter(holders.filter(|holder| holder.starts_at.is_none()));
         yielding.sort_by_key(|holder| holder.meta.version);
         for reservation in yielding.into_iter().rev() {
             let named = all
@@ -128,7 +124,7 @@ impl<'a> BookingFit<'a> {
             all.push(staying);
         }
         // The oldest have the most to lose.
-        all.sort_by_key(|staying| staying.task.started_ms);
+        all.sort_by_key(|staying| staying.task.started_at);
         for left in &mut reservations {
             let Some(successor) = cache.reservations.get(&left.reservation) else {
                 continue;
@@ -155,7 +151,7 @@ impl<'a> BookingFit<'a> {
             && !task.is_movable_service();
         let pool = self.cluster.cache.charged_pool(task);
         (has_lost_one || came_early)
-            && successor.starts_ms.is_some()
+            && successor.starts_at.is_some()
             && !successor.meta.deleting
             && !staying.reserved.contains_key(&successor.key)
             && task.is_active()
@@ -182,8 +178,8 @@ impl<'a> BookingFit<'a> {
         let all = self.cluster.cache.reservations.iter();
         let adjacent = all.filter(|other| {
             other.pool == self.reservation.pool
-                && (other.expires_ms == Some(self.period.start_ms)
-                    || other.starts_ms == Some(self.period.end_ms))
+                && (other.expires_at == Some(self.period.start)
+                    || other.starts_at == Some(self.period.end))
         });
         adjacent.flat_map(|other| other.all_agents()).collect()
     }

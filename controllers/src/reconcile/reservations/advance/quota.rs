@@ -131,9 +131,9 @@ pub(super) fn beyond_limits(
         let counts = |other: &CachedReservation| {
             other.key != reservation.key
                 && is_within(&other.pool, &pool.name)
-                && (other.starts_ms.is_some() || other.key.namespace == reservation.key.namespace)
+                && (other.starts_at.is_some() || other.key.namespace == reservation.key.namespace)
         };
-        let start = Period::instant(fit.period.start_ms);
+        let start = Period::instant(fit.period.start);
         let reserved = reserved_during(cluster.cache, cluster.ledger, start, counts);
         // The tasks need not be read if all of them would fit.
         let most = reserved.saturating_add(&cluster.shares.subtree_allocation(&pool.name));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use controllers::event::Event;
 use controllers::model::ObjectKey;
+use controllers::time::UnixMillis;
 use manifests::lifecycle::{EVICTED, SPEC_CHANGED};
 use serde_json::{Value, json};
 
@@ -289,7 +290,12 @@ impl PromiseCluster {
         let Some(end_s) = self.ends.values().map(|(at_s, _)| *at_s).min() else {
             return Ok(false);
         };
-        let timer_ms = self.sim.core.allocator.next_ms().unwrap_or(u64::MAX);
+        let timer_ms = self
+            .sim
+            .core
+            .allocator
+            .next_wake()
+            .map_or(u64::MAX, UnixMillis::ms);
         let wait_s = timer_ms.saturating_sub(self.sim.now_ms()).div_ceil(1_000);
         let next_s = end_s.min(self.now_s + wait_s.max(1));
         // The other timers of the controllers fire soon after a change, and not together with the next end.

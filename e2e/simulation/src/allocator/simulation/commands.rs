@@ -101,7 +101,7 @@ impl ControllerSimulation {
     /// # Errors
     /// The refusal, with its causes.
     pub fn accept(&mut self, accepts: &[(ObjectKey, Value)]) -> Result<(), FailureStatus> {
-        let reviewer = &mut |review| self.core.review_launch(review, self.now_ms);
+        let reviewer = &mut |review| self.core.review_launch(review, self.now_ms.into());
         self.server.accept(accepts, reviewer)
     }
 
