@@ -29,10 +29,13 @@ const NAMES_MAX: usize = 3;
 const FRAMEWORKS_MAX: usize = 64;
 
 /// Adds the notes. `work` is increased by the number of objects examined.
+///
+/// `first_remedy` is the first of the steps that `explanation` waits for.
 pub(super) fn add(
     view: ExplainContext<'_>,
     class: &(ObjectKey, TaskClass),
     request: &ScanRequest,
+    first_remedy: Option<&str>,
     explanation: &mut Explanation,
     work: &mut usize,
 ) {
@@ -44,7 +47,7 @@ pub(super) fn add(
     explanation.notes.extend(preemption(view, class, request));
     explanation.notes.extend(spent_budget(view, request));
     add_own_hold(view, class, explanation);
-    add_unknown_start(view, request, explanation, work);
+    add_unknown_start(view, request, first_remedy, explanation, work);
 }
 
 /// Formats a list as `a, b, c and 2 more`.
@@ -293,6 +296,7 @@ fn add_own_hold(
 fn add_unknown_start(
     view: ExplainContext<'_>,
     request: &ScanRequest,
+    first_remedy: Option<&str>,
     explanation: &mut Explanation,
     work: &mut usize,
 ) {
@@ -338,12 +342,10 @@ fn add_unknown_start(
             let remedy = "more agents, or for cordons, reservations or guarantees to be lifted: it would not fit if all tasks ended";
             // More agents do not lift a quota limit, so the limit stays the first thing to wait for.
             let is_limited = explanation.refusals.first().is_some_and(|first| first.cause == Cause::QuotaLimit);
-            let limit = if is_limited && let Some(waits_for) = &explanation.waits_for {
-                waits_for.split("; then ").next()
-            } else {
-                None
-            };
-            explanation.waits_for = Some(limit.map_or(remedy.to_owned(), |limit| format!("{limit}; then {remedy}")));
+            explanation.waits_for = Some(match first_remedy {
+                Some(limit) if is_limited => format!("{limit}; then {remedy}"),
+                Some(_) | None => remedy.to_owned(),
+            });
         }
         Some(StartEstimate::At(_)) | None => {}
     }

@@ -307,6 +307,7 @@ fn explain_result(
     }
     let limited = explain_limit(view, &request, &total, fits || is_closed);
     let is_limit_alone = fits && limited.is_some();
+    let first_remedy = limited.as_ref().unwrap_or(&explanation).waits_for.clone();
     if let Some(mut limited) = limited {
         if !fits
             && let Some(limit) = &mut limited.waits_for
@@ -325,7 +326,14 @@ fn explain_result(
         waits_for.push_str("; then possibly the guarantees of other pools to be lowered or lent");
     }
     if remedy.is_none_or(|remedy| remedy == AgentRemedy::Capacity) {
-        notes::add(view, class, &request, &mut explanation, work);
+        notes::add(
+            view,
+            class,
+            &request,
+            first_remedy.as_deref(),
+            &mut explanation,
+            work,
+        );
     }
     explanation
 }
