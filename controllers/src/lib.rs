@@ -33,6 +33,8 @@ pub mod model;
 
 pub mod time;
 
+mod timer_queue;
+
 mod select;
 
 pub mod ledger;

@@ -42,6 +42,7 @@ pub use unit::SchedulingUnit;
 use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 
 const MINUTE: Span = Span::from_mins(1);
 
@@ -72,7 +73,7 @@ pub struct SchedulingQueue {
     entries: HashMap<ObjectKey, QueuedTask>,
     /// Frameworks with at least one class that is not blocked.
     active: BTreeSet<ObjectKey>,
-    parked: BTreeSet<(UnixMillis, ObjectKey)>,
+    parked: TimerQueue<ObjectKey>,
     /// The external frameworks that have got a pending task since `demand.rs` last took them.
     pub(crate) grown_externals: BTreeSet<ObjectKey>,
     forming: FormingGroups,
@@ -169,7 +170,7 @@ impl SchedulingQueue {
         let not_before = task.not_before.max(entry.backoff_until);
         if not_before > now {
             entry.state = QueueEntryState::Parked(not_before);
-            self.parked.insert((not_before, task.key.clone()));
+            self.parked.insert(not_before, task.key.clone());
             return;
         }
         entry.backoff_until = UnixMillis::EPOCH;
@@ -202,7 +203,7 @@ impl SchedulingQueue {
             QueueEntryState::Detached => {}
             QueueEntryState::Claimed => self.claimed = self.claimed.saturating_sub(1),
             QueueEntryState::Parked(at) => {
-                self.parked.remove(&(at, key.clone()));
+                self.parked.remove(at, key.clone());
             }
             QueueEntryState::Queued(class_key, rank) => {
                 if let Some(queue) = self.frameworks.get_mut(&class_key.framework) {
@@ -292,10 +293,7 @@ impl SchedulingQueue {
         for framework in self.forming.expire(now) {
             self.refresh_framework(&framework);
         }
-        while self.parked.first().is_some_and(|(at, _)| *at <= now) {
-            let Some((_, key)) = self.parked.pop_first() else {
-                return;
-            };
+        while let Some(key) = self.parked.pop_due(now) {
             self.detach(&key);
             self.enqueue_if_pending(cache, &key, now);
         }
@@ -304,7 +302,7 @@ impl SchedulingQueue {
     /// Returns the time at which the next parked task is due, or a group stops holding its place.
     #[must_use]
     pub fn next_wake(&self) -> Option<UnixMillis> {
-        let parked = self.parked.first().map(|(at, _)| *at);
+        let parked = self.parked.next_wake();
         parked.into_iter().chain(self.forming.next_wake()).min()
     }
 

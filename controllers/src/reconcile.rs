@@ -6,8 +6,6 @@
 
 mod work_queue;
 
-mod object_timers;
-
 mod pending_evictions;
 
 mod budgets;

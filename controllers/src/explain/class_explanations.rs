@@ -14,6 +14,7 @@ use manifests::explain::{Cause, Explanation};
 use crate::model::ObjectKey;
 use crate::queue::{QueuePosition, SchedulingQueue, TaskClass};
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 
 /// A framework and one class of its tasks.
 pub(super) type ClassKey = Arc<(ObjectKey, TaskClass)>;
@@ -65,10 +66,10 @@ pub(super) struct SharedExplanation {
 pub(super) struct ClassExplanations {
     classes: BTreeMap<ClassKey, ClassState>,
     /// Classes to recompute even if the cluster has not changed, ordered by due time.
-    forced: BTreeSet<(UnixMillis, ClassKey)>,
+    forced: TimerQueue<ClassKey>,
     /// Classes to recompute only if the cluster has changed, ordered by due time. This is also the
     /// order in which they were last computed.
-    computed: BTreeSet<(UnixMillis, ClassKey)>,
+    computed: TimerQueue<ClassKey>,
     /// Classes with tasks that do not have the current explanation yet.
     outdated: BTreeSet<ClassKey>,
     last: Option<ClassKey>,
@@ -91,7 +92,7 @@ impl ClassExplanations {
                 is_forced: true,
                 ..ClassState::default()
             };
-            self.forced.insert((now, Arc::clone(class_key)));
+            self.forced.insert(now, Arc::clone(class_key));
             self.classes.insert(Arc::clone(class_key), class_state);
         }
         let Some(class_state) = self.classes.get_mut(class_key) else {
@@ -124,9 +125,10 @@ impl ClassExplanations {
             self.outdated.remove(class_key);
         }
         if class_state.outdated.is_empty() && class_state.up_to_date.is_empty() {
-            let entry = (class_state.due_at, Arc::clone(class_key));
-            self.forced.remove(&entry);
-            self.computed.remove(&entry);
+            self.forced
+                .remove(class_state.due_at, Arc::clone(class_key));
+            self.computed
+                .remove(class_state.due_at, Arc::clone(class_key));
             self.classes.remove(class_key);
         }
     }
@@ -235,7 +237,7 @@ impl ClassExplanations {
         } else {
             &mut self.computed
         };
-        due_set.remove(&(class_state.due_at, Arc::clone(class_key)));
+        due_set.remove(class_state.due_at, Arc::clone(class_key));
         class_state.due_at = at;
         class_state.is_forced = stamp.is_none();
         class_state.computed_at_change = stamp.unwrap_or(class_state.computed_at_change);
@@ -244,7 +246,7 @@ impl ClassExplanations {
         } else {
             &mut self.computed
         };
-        due_set.insert((at, Arc::clone(class_key)));
+        due_set.insert(at, Arc::clone(class_key));
     }
 
     /// Returns the number of classes that have tasks with an outdated explanation.

@@ -24,6 +24,7 @@ use crate::preempt::Preemptor;
 use crate::queue::{QueuePosition, SchedulingQueue};
 use crate::task_events;
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 
 /// Delay before the first explanation. Most tasks are placed sooner.
 const INITIAL_DELAY: Span = Span::from_ms(300);
@@ -69,7 +70,7 @@ pub(crate) struct Explainer {
     tasks: HashMap<ObjectKey, PendingTaskState>,
     classes: ClassExplanations,
     /// Tasks to examine, by due time.
-    schedule: BTreeSet<(UnixMillis, ObjectKey)>,
+    schedule: TimerQueue<ObjectKey>,
     /// Tasks in retry backoff whose explanation has yet to be written.
     in_backoff: BTreeSet<ObjectKey>,
     /// The agent scan in progress, and its class.
@@ -126,7 +127,7 @@ impl Explainer {
             self.classes.outdated_count() > 0 || !self.in_backoff.is_empty() || self.scan.is_some();
         let times = [
             has_work.then_some(self.next_at),
-            self.schedule.first().map(|(at, _)| *at),
+            self.schedule.next_wake(),
             self.classes.next_wake(self.changes),
         ];
         let next = times.into_iter().flatten().min();
@@ -206,7 +207,7 @@ impl Explainer {
         self.leave_class(task);
         let at = self.tasks.remove(task).and_then(|wait| wait.at);
         if let Some(at) = at {
-            self.schedule.remove(&(at, task.clone()));
+            self.schedule.remove(at, task.clone());
         }
     }
 
@@ -219,9 +220,9 @@ impl Explainer {
             return;
         }
         if let Some(known) = wait.at.replace(at) {
-            self.schedule.remove(&(known, task.clone()));
+            self.schedule.remove(known, task.clone());
         }
-        self.schedule.insert((at, task.clone()));
+        self.schedule.insert(at, task.clone());
     }
 
     /// Removes the task from its class.
@@ -268,10 +269,7 @@ impl Explainer {
     fn visit(&mut self, view: ExplainContext<'_>) -> Vec<EventRecord> {
         let mut records = Vec::new();
         for _ in 0..STEPS_MAX {
-            if self.schedule.first().is_none_or(|(at, _)| *at > view.now) {
-                break;
-            }
-            let Some((_, key)) = self.schedule.pop_first() else {
+            let Some(key) = self.schedule.pop_due(view.now) else {
                 break;
             };
             self.steps += 1;

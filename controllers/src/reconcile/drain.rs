@@ -15,8 +15,6 @@
 //! `transitions.rs` implements the table, `decision.rs` decides about each task, and `progress.rs`
 //! reports progress.
 
-mod timers;
-
 mod decision;
 
 mod transitions;
@@ -28,7 +26,6 @@ use manifests::kinds::agent::DRAINED;
 use serde_json::json;
 
 use self::decision::{DrainBlocker, DrainDecision, decide, notice_at};
-use self::timers::DrainTimers;
 use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, taints};
 use crate::budgets::DisruptionBudgets;
@@ -37,6 +34,7 @@ use crate::evict::{EvictionCause, evicted_together};
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::time::UnixMillis;
+use crate::timer_queue::KeyedTimers;
 
 /// Retry interval for tasks that wait for a disruption budget or for other evictions.
 const RETRY_DELAY: Span = Span::from_secs(2);
@@ -45,7 +43,7 @@ const RETRY_DELAY: Span = Span::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct DrainReconciler {
     work_queue: WorkQueue<ObjectName>,
-    timers: DrainTimers,
+    timers: KeyedTimers<ObjectName>,
     evictions: PendingEvictions,
 }
 
@@ -79,7 +77,7 @@ impl Reconciler for DrainReconciler {
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        for agent in self.timers.pop_expired(now) {
+        while let Some(agent) = self.timers.pop_due(now) {
             self.work_queue.mark(agent);
         }
         let mut budgets = None;

@@ -28,13 +28,13 @@ use history::{CompletedHistory, displaced_frameworks};
 use schedulers::SchedulerLeases;
 use servers::ServerLeases;
 
-use super::object_timers::ObjectTimers;
 use super::tasks::remove_agent_finalizer;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{CachedFramework, CachedOffer, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::time::UnixMillis;
+use crate::timer_queue::KeyedTimers;
 use crate::txn;
 
 /// If a timer fires more than this long after it was due, the leader's process or host is assumed
@@ -45,7 +45,7 @@ const SUSPEND_THRESHOLD: Span = Span::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct FrameworkReconciler {
     frameworks: WorkQueue<ObjectKey>,
-    timers: ObjectTimers,
+    timers: KeyedTimers<ObjectKey>,
     servers: ServerLeases,
     schedulers: SchedulerLeases,
     /// When each framework's current connection state was first observed.
@@ -100,7 +100,7 @@ impl Reconciler for FrameworkReconciler {
                 (seen.at, seen.changed) = (now, false);
             }
         }
-        while let Some(key) = self.timers.pop_expired(now) {
+        while let Some(key) = self.timers.pop_due(now) {
             self.frameworks.mark(key);
         }
         let mut result = ReconcileResult {
@@ -155,7 +155,7 @@ impl FrameworkReconciler {
     ) {
         let key = &delta.latest().key;
         let Some(new) = &delta.new else {
-            self.timers.set(key, None);
+            self.timers.cancel(key);
             self.observations.remove(key);
             self.displaced.remove(key);
             self.ended.insert(key.clone());

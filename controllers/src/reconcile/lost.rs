@@ -18,7 +18,6 @@
 mod due;
 mod hold;
 mod rate_limit;
-mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +33,6 @@ use due::{ReplacementUnit, replacement_units};
 use hold::ReplacementDelay;
 pub(super) use hold::{is_withheld, withheld_condition};
 use rate_limit::ReplacementRateLimiter;
-use timers::LostAgentTimers;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::{EventRecord, WriteOutcome};
@@ -44,6 +42,7 @@ use crate::model::{CachedAgent, CachedTask, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::recovery::silent_after;
 use crate::time::UnixMillis;
+use crate::timer_queue::KeyedTimers;
 use crate::txn;
 
 /// Retry delay after a write, or when no decision was possible yet.
@@ -53,7 +52,7 @@ const RETRY_DELAY: Span = Span::from_secs(1);
 #[derive(Debug)]
 pub(super) struct LostTaskReconciler {
     /// The time of the next check of each unreachable agent.
-    timers: LostAgentTimers,
+    timers: KeyedTimers<ObjectName>,
     rate_limiter: ReplacementRateLimiter,
     /// For each rate-limited agent, the earliest time at which its tasks may be replaced.
     slots: BTreeMap<ObjectName, UnixMillis>,
@@ -69,7 +68,7 @@ pub(super) struct LostTaskReconciler {
 impl LostTaskReconciler {
     pub(super) fn new(agent_timeout: Span) -> Self {
         Self {
-            timers: LostAgentTimers::default(),
+            timers: KeyedTimers::default(),
             rate_limiter: ReplacementRateLimiter::default(),
             slots: BTreeMap::new(),
             leader_since: None,
@@ -103,7 +102,7 @@ impl LostTaskReconciler {
         let times = times.chain(hold.and_then(|hold| hold.until(now)));
         if let Some(at) = times.min() {
             self.timers
-                .schedule(&agent.name, at.max(now + Span::from_ms(1)));
+                .set_no_later_than(&agent.name, at.max(now + Span::from_ms(1)));
         }
         let mut writes = Vec::new();
         if hold.is_none() {
@@ -151,7 +150,7 @@ impl Reconciler for LostTaskReconciler {
             let name = &delta.latest().name;
             let silent = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
             if delta.new.as_ref().filter(silent).is_some() {
-                self.timers.schedule(name, UnixMillis::EPOCH);
+                self.timers.set_no_later_than(name, UnixMillis::EPOCH);
             } else {
                 self.timers.cancel(name);
                 self.slots.remove(name);
@@ -163,7 +162,7 @@ impl Reconciler for LostTaskReconciler {
             if task.state == TaskState::Unreachable
                 && let Some(agent) = &task.agent
             {
-                self.timers.schedule(agent, UnixMillis::EPOCH);
+                self.timers.set_no_later_than(agent, UnixMillis::EPOCH);
             }
         }
     }
@@ -192,13 +191,14 @@ impl Reconciler for LostTaskReconciler {
             .iter()
             .filter(|agent| agent.phase == AgentPhase::Unreachable)
         {
-            self.timers.schedule(&agent.name, UnixMillis::EPOCH);
+            self.timers
+                .set_no_later_than(&agent.name, UnixMillis::EPOCH);
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        while let Some(name) = self.timers.pop_expired(now) {
+        while let Some(name) = self.timers.pop_due(now) {
             let agent = cluster.cache.agents.get(&name);
             if let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Unreachable) {
                 self.reconcile_agent(cluster.cache, agent, &mut result, now);
@@ -212,7 +212,7 @@ impl Reconciler for LostTaskReconciler {
     /// have become outdated during the write. The check is delayed so that the cache can catch up.
     fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, now: UnixMillis) {
         if let Some(agent) = self.in_flight.remove(about) {
-            self.timers.schedule(&agent, now + RETRY_DELAY);
+            self.timers.set_no_later_than(&agent, now + RETRY_DELAY);
         }
     }
 }

@@ -9,12 +9,12 @@ use manifests::lifecycle::TaskState;
 
 use super::dependencies::work::{Work, WorkKey};
 use super::frameworks::{framework_has_ended, is_acknowledged};
-use super::object_timers::ObjectTimers;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::time::UnixMillis;
+use crate::timer_queue::KeyedTimers;
 use crate::txn;
 
 /// The shortest lifetime. Whoever has just started a short task needs a moment to read its result and log.
@@ -26,7 +26,7 @@ const RECHECK_INTERVAL: Span = Span::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct TaskExpiryReconciler {
     work_queue: WorkQueue<ObjectKey>,
-    timers: ObjectTimers,
+    timers: KeyedTimers<ObjectKey>,
     /// The frameworks whose default has changed.
     changed_frameworks: BTreeSet<ObjectKey>,
     /// The dependants of each parent, and the members of each group, that have not ended.
@@ -58,7 +58,7 @@ impl Reconciler for TaskExpiryReconciler {
         }
 
         if let Some(Work::Task(task)) = old {
-            self.timers.set(&task.key, None);
+            self.timers.cancel(&task.key);
         }
         if let Some(Work::Task(task)) = new {
             self.timers.set(&task.key, expiry(cache, task));
@@ -77,7 +77,7 @@ impl Reconciler for TaskExpiryReconciler {
                 self.timers.set(&task.key, expiry(cache, task));
             }
         }
-        while let Some(key) = self.timers.pop_expired(now) {
+        while let Some(key) = self.timers.pop_due(now) {
             self.work_queue.mark(key);
         }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::duration::Span;
 
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 
 /// Default delay before an object whose write was rejected is retried.
 const RETRY_DELAY: Span = Span::from_secs(1);
@@ -20,7 +21,7 @@ pub(crate) struct WorkQueue<T> {
     marked: BTreeSet<T>,
     /// Number of in-flight writes per object.
     in_flight: BTreeMap<T, usize>,
-    delayed: BTreeSet<(UnixMillis, T)>,
+    delayed: TimerQueue<T>,
     retry_delay: Span,
 }
 
@@ -37,7 +38,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
         Self {
             marked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
-            delayed: BTreeSet::new(),
+            delayed: TimerQueue::default(),
             retry_delay,
         }
     }
@@ -49,14 +50,13 @@ impl<T: Ord + Clone> WorkQueue<T> {
 
     /// Marks an object for reconciliation after the retry delay.
     pub(crate) fn postpone(&mut self, key: T, now: UnixMillis) {
-        self.delayed.insert((now + self.retry_delay, key));
+        self.delayed.insert(now + self.retry_delay, key);
     }
 
     /// Removes and returns the objects that are due.
     pub(crate) fn take_due(&mut self, now: UnixMillis) -> BTreeSet<T> {
-        while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
-            self.marked
-                .extend(self.delayed.pop_first().map(|(_, key)| key));
+        while let Some(key) = self.delayed.pop_due(now) {
+            self.marked.insert(key);
         }
         let marked = std::mem::take(&mut self.marked);
         if self.in_flight.is_empty() {
@@ -90,7 +90,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
     /// Returns the time at which the next delayed object is due.
     #[must_use]
     pub(crate) fn next_wake(&self) -> Option<UnixMillis> {
-        self.delayed.first().map(|(at, _)| *at)
+        self.delayed.next_wake()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::ledger::ChargeTarget;
 use crate::model::InternedMap;
 use crate::model::{ObjectKey, ObjectName};
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 
 /// All unsettled offers, indexed by agent, framework and launched task.
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ pub struct OfferIndex {
     agents: HashMap<ObjectName, Vec<ObjectKey>>,
     frameworks: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// Expiry times of the outstanding offers.
-    expiries: BTreeSet<(UnixMillis, ObjectKey)>,
+    expiries: TimerQueue<ObjectKey>,
 }
 
 impl OfferIndex {
@@ -50,9 +51,7 @@ impl OfferIndex {
 
     /// Returns the offers that have not expired, those that expire first at the front.
     pub(crate) fn by_expiry(&self) -> impl Iterator<Item = &TrackedOffer> {
-        self.expiries
-            .iter()
-            .filter_map(|(_, key)| self.entries.get(key))
+        self.expiries.keys().filter_map(|key| self.entries.get(key))
     }
 
     /// Whether there are no offers.
@@ -86,34 +85,28 @@ impl OfferIndex {
         }
         let same_framework = self.frameworks.entry(entry.target.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
-        self.expiries.insert((entry.expires_at, entry.key.clone()));
+        self.expiries.insert(entry.expires_at, entry.key.clone());
         self.entries.insert(&entry.key.clone(), entry);
     }
 
     /// Sets an offer's expiry time.
     pub fn set_expiry(&mut self, key: &ObjectKey, until: UnixMillis) {
         if let Some(entry) = self.entries.get_mut(key) {
-            self.expiries.remove(&(entry.expires_at, key.clone()));
+            self.expiries.remove(entry.expires_at, key.clone());
             entry.expires_at = until;
-            self.expiries.insert((until, key.clone()));
+            self.expiries.insert(until, key.clone());
         }
     }
 
     /// Returns the offers that have expired by `now`. Each is returned only once.
     pub(crate) fn pop_expired(&mut self, now: UnixMillis) -> Vec<ObjectKey> {
-        let mut ended = Vec::new();
-        while let Some((at, _)) = self.expiries.first()
-            && *at <= now
-        {
-            ended.extend(self.expiries.pop_first().map(|(_, key)| key));
-        }
-        ended
+        std::iter::from_fn(|| self.expiries.pop_due(now)).collect()
     }
 
     /// Any phase → Closed. Unlinks the offer from the tasks it launched.
     pub fn close(&mut self, key: &ObjectKey) -> Option<&mut TrackedOffer> {
         let entry = self.entries.get_mut(key)?;
-        self.expiries.remove(&(entry.expires_at, key.clone()));
+        self.expiries.remove(entry.expires_at, key.clone());
         if let OfferState::Accepted(launched) =
             std::mem::replace(&mut entry.phase, OfferState::Closed)
         {
@@ -264,6 +257,6 @@ impl OfferIndex {
     /// Returns the time at which the next offer expires.
     #[must_use]
     pub fn next_wake(&self) -> Option<UnixMillis> {
-        self.expiries.first().map(|(at, _)| *at)
+        self.expiries.next_wake()
     }
 }

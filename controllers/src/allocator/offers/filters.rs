@@ -2,7 +2,7 @@
 //! similar offers for some time. Filters are kept in memory only, so after a leader change
 //! everything may be offered again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 use manifests::resources::Resources;
@@ -10,6 +10,7 @@ use manifests::resources::Resources;
 use crate::ledger::ResourceSource;
 use crate::model::{ObjectKey, ObjectName};
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 use crate::tracked_offers::FilterKey;
 
 /// When a filter expires, and what it blocks from which source.
@@ -23,7 +24,7 @@ pub(crate) struct DeclineFilters {
     decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
     /// Filters ordered by expiry time. This index exists because every step checks for expired
     /// filters, and there may be one filter per agent and framework.
-    expiries: BTreeSet<(UnixMillis, FilterKey)>,
+    expiries: TimerQueue<FilterKey>,
 }
 
 /// After this many consecutive declines, the filter duration doubles with each further decline.
@@ -81,14 +82,15 @@ impl DeclineFilters {
     fn take(&mut self, to: &FilterKey) -> Vec<DeclineFilter> {
         let entries = self.entries.remove(to).unwrap_or_default();
         for (until, _) in &entries {
-            self.expiries.remove(&(*until, to.clone()));
+            self.expiries.remove(*until, to.clone());
         }
         entries
     }
 
     fn put(&mut self, to: FilterKey, entries: Vec<DeclineFilter>) {
-        let ends = entries.iter().map(|(until, _)| (*until, to.clone()));
-        self.expiries.extend(ends);
+        for (until, _) in &entries {
+            self.expiries.insert(*until, to.clone());
+        }
         if !entries.is_empty() {
             self.entries.insert(to, entries);
         }
@@ -163,7 +165,7 @@ impl DeclineFilters {
     /// Removes expired filters and returns their keys.
     pub(super) fn expire(&mut self, now: UnixMillis) -> Vec<FilterKey> {
         let mut expired = Vec::new();
-        while let Some((_, to)) = self.expiries.first().filter(|(at, _)| *at <= now).cloned() {
+        while let Some(to) = self.expiries.pop_due(now) {
             let mut entries = self.take(&to);
             entries.retain(|(until, _)| *until > now);
             self.put(to.clone(), entries);
@@ -174,7 +176,7 @@ impl DeclineFilters {
 
     /// Returns the time at which the next filter expires.
     pub(super) fn next_wake(&self) -> Option<UnixMillis> {
-        self.expiries.first().map(|(at, _)| *at)
+        self.expiries.next_wake()
     }
 }
 

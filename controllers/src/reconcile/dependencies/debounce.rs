@@ -1,13 +1,14 @@
 //! Delays a dependant that has just been written. kubectl writes the objects of a file one by one, so
 //! the change of its parent may be yet to come, and the parent's last result must not start it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 
 use super::work::WorkKey;
 use crate::model::ObjectName;
 use crate::time::UnixMillis;
+use crate::timer_queue::TimerQueue;
 
 /// The delay after the last such dependant of the namespace. A client's writes are milliseconds apart.
 const DEBOUNCE: Span = Span::from_secs(2);
@@ -22,7 +23,7 @@ pub(super) struct DependantDebounce {
     since: BTreeMap<WorkKey, Option<UnixMillis>>,
     /// When the delays of each namespace end.
     ends_at: BTreeMap<ObjectName, UnixMillis>,
-    timers: BTreeSet<(UnixMillis, WorkKey)>,
+    timers: TimerQueue<WorkKey>,
 }
 
 impl DependantDebounce {
@@ -31,7 +32,7 @@ impl DependantDebounce {
             let end = now + DEBOUNCE;
             self.since.insert(key.clone(), Some(now));
             self.ends_at.insert(key.1.namespace.clone(), end);
-            self.timers.insert((end, key.clone()));
+            self.timers.insert(end, key.clone());
         }
     }
 
@@ -47,16 +48,14 @@ impl DependantDebounce {
     pub(super) fn take_due(&mut self, now: UnixMillis) -> Vec<WorkKey> {
         self.ends_at.retain(|_, end| *end > now);
         let mut due = Vec::new();
-        while self.next_wake().is_some_and(|at| at <= now)
-            && let Some((_, key)) = self.timers.pop_first()
-        {
+        while let Some(key) = self.timers.pop_due(now) {
             let Some(since) = self.since.get(&key).copied().flatten() else {
                 continue;
             };
             let end = self.ends_at.get(&key.1.namespace).copied();
             let end = end.unwrap_or(now).min(since + DEBOUNCE_MAX);
             if end > now {
-                self.timers.insert((end, key));
+                self.timers.insert(end, key);
             } else {
                 self.since.insert(key.clone(), None);
                 due.push(key);
@@ -66,7 +65,7 @@ impl DependantDebounce {
     }
 
     pub(super) fn next_wake(&self) -> Option<UnixMillis> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.next_wake()
     }
 }
 
