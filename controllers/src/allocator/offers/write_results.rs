@@ -25,7 +25,9 @@ impl OfferTracker {
         match result {
             Ok(objects) => {
                 let newest = objects.last();
-                if let (Some(offer), Some(object)) = (self.index.get_mut(key), newest) {
+                if let Some(offer) = self.index.get_mut(key)
+                    && let Some(object) = newest
+                {
                     offer.uid.clone_from(&object.metadata.uid);
                     offer.version = offer.version.max(object.version().unwrap_or(0));
                 }
