@@ -2,7 +2,8 @@
 //! CLI's text about tasks and workloads.
 //!
 //! It never writes, and reads only through a `kube::Client`, so an explanation shows nothing that
-//! the client's user may not read.
+//! the client's user may not read. The exception is [`list_queue`]: it uses the server's own client
+//! to add agents' capacities and nameless sums of other tenants' work to its timelines.
 //!
 //! Start reading at `finding.rs`, and then `edge/object.rs`. An explanation is made in three steps:
 //! `edge/` reads the objects, `explain/` turns them into findings, and `response.rs` renders those.

@@ -1,5 +1,11 @@
-//! Checks the accepts of one request with the built-in placement check: the agent is fixed, and the offers
-//! count as free (decision 071).
+//! Checks the tasks that an external framework wants to launch, before the server commits them. It
+//! uses the built-in placement check: the agent is fixed, and the offers count as free (decision
+//! 071).
+//!
+//! - An *accept* launches tasks on some offers of one agent. A request may contain several.
+//! - An *assumed* task has passed, and counts as placed although the watch has not shown it yet.
+//! - The *held part* of an offer is capacity that other work needs later. It is lent as backfill.
+//! - The *terms* of a run are its price, its time limits, and when its backfill must end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +31,8 @@ use crate::soft_holds::StarvationHolds;
 use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, TrackedOffer};
 
-/// How often the tasks that an affinity refuses are checked, so that a long chain of them cannot stall the allocator.
+/// The maximum number of passes over a request's tasks. A task that fails an affinity is retried in
+/// the next pass, so without a limit a long chain of affinities could stall the allocator.
 const PASSES_MAX: usize = 16;
 
 /// One accept during its check.
@@ -45,9 +52,9 @@ pub(crate) struct CheckedLaunch {
 /// Why a task of an accept is refused.
 #[derive(Debug)]
 pub(crate) enum LaunchObstacle {
-    /// It is launched in another way.
+    /// It has already left `Pending`, or another accept or a binding is launching it.
     NotPending,
-    /// It needs more than the others leave.
+    /// It needs more than the tasks before it have left of the offers.
     Shortfall(Vec<ResourceShortfall>),
     Placement(PlacementObstacle),
 }
@@ -55,8 +62,11 @@ pub(crate) enum LaunchObstacle {
 /// The index of an accept, and of a task in it.
 type LaunchIndex = (usize, usize);
 
-/// Whether the offer gives way to a task that needs one of its ports. Ports that no task uses are free, and
-/// most of them are in some offer.
+/// Whether the offer may be rescinded when a task of another accept needs one of its ports.
+///
+/// Most unused ports are in some offer, so treating them as taken would refuse many tasks. An offer
+/// keeps its ports if they are reserved, if an accept of it has passed this check (`is_reviewed`),
+/// or if tasks were preempted or capacity was held for it (`was_freed`).
 fn yields_ports(offer: &TrackedOffer) -> bool {
     let is_reserved = offer.target.source.is_some()
         || offer.reserved.values().any(|part| !part.ports().is_empty());
@@ -90,6 +100,7 @@ impl CheckedLaunch {
         let (agent, pool) = place.ok_or(0_usize)?;
 
         let held = offers.iter().filter_map(|offer| offer.held.as_deref());
+        // An offer is kept for a preempting task only while some pending task still counts on it.
         let awaited = offers.iter().filter(|offer| !offer.fitting.is_empty());
         let others = index
             .on_agent(&agent.name)
@@ -176,10 +187,10 @@ impl<'a> LaunchChecker<'a> {
     /// run, the tasks are then assumed.
     ///
     /// # Errors
-    /// The refused tasks. They take nothing from the others.
+    /// The refused tasks. They use up no capacity during the check, so they cause no shortfall for
+    /// the tasks after them.
     pub(crate) fn check_launches(
         &mut self,
-
         launches: &mut [CheckedLaunch],
         dry_run: bool,
     ) -> Result<BTreeMap<String, RunTerms>, BTreeMap<LaunchIndex, LaunchObstacle>> {
@@ -221,7 +232,6 @@ impl<'a> LaunchChecker<'a> {
     /// Checks every task, and assumes those that pass. Returns the others.
     fn assume_all(
         &mut self,
-
         launches: &mut [CheckedLaunch],
         terms: &mut BTreeMap<String, RunTerms>,
     ) -> BTreeMap<LaunchIndex, LaunchObstacle> {
@@ -229,8 +239,9 @@ impl<'a> LaunchChecker<'a> {
         let mut left = Vec::from_iter(all.flat_map(|(accept, launch)| {
             (0..launch.tasks.len()).map(move |position| (accept, position))
         }));
-        // Tasks need their executor, and freed capacity goes first to the task that it was freed for.
-        // The accepts take turns, as a spread requires.
+        // Executors go first, because their tasks need them. Next come the tasks for which others
+        // were preempted. The rest alternate between the accepts, and so between their agents:
+        // filling one agent first would violate a spread constraint that the whole request meets.
         left.sort_by_key(|&(accept, position)| {
             let (task, _) = &launches[accept].tasks[position];
             let is_awaited = launches[accept]
@@ -287,9 +298,14 @@ impl<'a> LaunchChecker<'a> {
         let bypass = self.launch_bypass(launch, task);
         let mut request = member.placement(cache, &launch.pool, &bypass);
         request.offered = Some(&launch.capacity);
-        request.is_in_gang &= cache
+
+        // An agent that is borrowed from another cluster restricts gangs, because their members may
+        // not reach each other. A group that stays on one agent has no such problem, so exempt it.
+        let may_span_agents = cache
             .group_of(task)
             .is_none_or(|group| group.placement != GroupPlacement::SameAgent);
+        request.is_in_gang &= may_span_agents;
+
         let account = self.accounts.ledger.account(&launch.agent.name);
         let pool = &launch.pool;
         if let Err(obstacle) = check_fit(cache, &launch.agent, account, &request, self.now) {
@@ -328,11 +344,14 @@ impl<'a> LaunchChecker<'a> {
         Ok(())
     }
 
-    /// Returns the holds that do not keep the task from the held part of its offers.
+    /// Returns the holds that the task may ignore when it uses the held part of its offers. Those
+    /// for guarantees and daemons never apply. The others apply as they do to a built-in task.
     fn launch_bypass(&self, launch: &CheckedLaunch, task: &Arc<CachedTask>) -> HoldBypass {
         if launch.needed_at.is_none() {
             return HoldBypass::default();
         }
+        // The class ranks the task against starved work of its own framework. A task that is not
+        // queued has none, so it gets a dummy.
         let class = match self.queue.position(&task.key) {
             Some(QueuePosition::Queued { class, .. }) => class,
             Some(QueuePosition::Parked(_)) | None => &TaskClass::Shape((0, 0)),
@@ -352,7 +371,8 @@ impl<'a> LaunchChecker<'a> {
 
     /// Assumes a task that has passed, and takes its resources off the accept.
     ///
-    /// Returns the task's uid and terms, unless they are those of every task in the offer.
+    /// Returns the task's uid and terms if it is backfill, or if its pool has a budget and so gives
+    /// it a price.
     fn assume_checked(
         &mut self,
         launch: &mut CheckedLaunch,
@@ -372,6 +392,8 @@ impl<'a> LaunchChecker<'a> {
             .left
             .saturating_sub(&task.shape.resources)
             .saturating_sub(&ports);
+        // `check_task` lets no lower priority pass while this is set. So a task of the awaited
+        // priority has now passed, and any task may use the rest.
         launch.freed_for_priority = None;
         self.offers.assume_launch(
             self.accounts,

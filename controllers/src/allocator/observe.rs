@@ -29,6 +29,9 @@ impl Allocator {
             delta.new.as_deref(),
         );
         self.offers.resolve_launch(&mut self.accounts, delta);
+
+        // Where and how much the task is charged, if it had no charge before. The offer that
+        // launched it gives up that amount, so that it does not count twice.
         let first_charge = self.accounts.observe_task(delta);
 
         let (offers, mut context) = self.offers_with_context(cache);
@@ -48,6 +51,8 @@ impl Allocator {
             }
             return Vec::new();
         };
+        // The watch can lag behind our own writes. Ignore an event for an offer that we have
+        // already finished, or we would track it again.
         if self.offers.is_stale(offer) {
             return Vec::new();
         }
@@ -107,13 +112,15 @@ impl Allocator {
             .set_default_pool(key, new.map(|framework| &framework.pool));
         self.externals.observe(key, new);
 
-        // The controllers write a framework's status often. That unblocks nothing, so it causes no retries.
+        // `mark_freed` makes the next round retry all blocked work. A framework's status changes
+        // often without unblocking any, so retry only after a change that affects scheduling.
         if old
             .zip(new)
             .is_none_or(|(old, new)| !new.is_served_like(old))
         {
             self.accounts.mark_freed();
         }
+        // To revive, as in Mesos, is to forget what the framework has declined.
         if outdated::should_revive(old, new) {
             self.offers.revive(key);
             self.externals.revive(key);
@@ -226,6 +233,8 @@ impl Allocator {
             .on_delete_result(&mut self.accounts, cache, key, result, self.now);
     }
 
+    /// Decides again whether the agent is *open*, that is, takes new offers and bindings. Offers
+    /// matter too: it is closed while an offer of an earlier leader can still be accepted.
     fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {
         self.agents
             .update_open(cache, &mut self.accounts.ledger, self.offers.index(), agent);

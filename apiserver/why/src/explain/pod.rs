@@ -10,8 +10,9 @@ use k8s_openapi::api::core::v1::{
 use super::settings::find_container;
 use crate::finding::{Finding, Phrase, finding, phrase};
 
-/// Returns the Pod's unfinished conditions and its finalizers. Unless it is healthy, adds the latest
-/// warning of each reason that still applies, which names the probe or hook that has failed.
+/// Returns findings about a pending resize, unmet readiness gates and a deletion. Unless the Pod is
+/// healthy, adds the latest warning of each reason that still applies, which names the probe or
+/// hook that has failed.
 pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<Finding> {
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
@@ -35,9 +36,9 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<
         .collect();
 
     // The lines about the Task and its containers already cover these two.
-    let is_new = |reason: &str| !matches!(reason, "FailedScheduling" | "BackOff");
+    let is_covered = |reason: &str| matches!(reason, "FailedScheduling" | "BackOff");
     findings.extend(latest_warnings(warnings, |reason| {
-        (!is_healthy || reason == "ResizeError") && is_new(reason)
+        (!is_healthy || reason == "ResizeError") && !is_covered(reason)
     }));
 
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
@@ -65,7 +66,8 @@ pub(super) fn probe_of(event: &Event) -> &str {
     parts.map_or("", |(kind, _)| kind)
 }
 
-/// Explains a Pod that must complete, and in which only some containers have.
+/// Explains a Pod that is meant to finish, such as a Job's, in which one container has exited while
+/// another still runs.
 pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<Finding> {
     pod.spec
         .as_ref()?
@@ -129,8 +131,8 @@ pub(crate) fn waiting_reason(container: &ContainerStatus) -> Option<&str> {
         .as_deref()
 }
 
-/// Returns the end of the container's present run, or else that of the run before, if that is
-/// the reason for its state.
+/// Returns the exit that explains the container's state. That is the present run's, if it has
+/// ended. The previous run's counts only in a crash loop or soon after a restart.
 pub(super) fn relevant_end(
     container: &ContainerStatus,
     now: Timestamp,
@@ -151,26 +153,29 @@ pub(super) fn relevant_end(
 
 /// Returns true if the Pod has got past what a warning reports.
 pub(super) fn is_resolved(pod: &Pod, event: &Event, now: Timestamp) -> bool {
+    // The container cannot start, as with ImagePullBackOff. One in a crash loop did start.
     let is_blocked = |container| {
         !is_being_created(container)
             && waiting_reason(container).is_some_and(|reason| reason != "CrashLoopBackOff")
     };
     match event.reason.as_deref().unwrap_or_default() {
         "FailedMount" | "FailedAttachVolume" | "FailedCreatePodSandBox" => {
-            // A blocked container has the present message in its state.
+            // These come from setting up the Pod. Once any container has started, or waits with an
+            // error of its own, its state is more current than the event.
             !containers(pod).all(is_being_created)
         }
         "Failed" => !containers(pod).all(is_being_created) && !containers(pod).any(is_blocked),
         "Unhealthy" | "FailedPostStartHook" => {
             // A warning from before the earliest run that still has a problem is about an older run.
-            let start = |container: &ContainerStatus| match relevant_end(container, now) {
-                Some(end) if container.restart_count > 0 || !container.ready => {
-                    end.started_at.clone()
-                }
-                None if !container.ready => container.state.clone()?.running?.started_at,
-                Some(_) | None => None,
-            };
-            let first = containers(pod).filter_map(start).min();
+            let troubled_run_start =
+                |container: &ContainerStatus| match relevant_end(container, now) {
+                    Some(end) if container.restart_count > 0 || !container.ready => {
+                        end.started_at.clone()
+                    }
+                    None if !container.ready => container.state.clone()?.running?.started_at,
+                    Some(_) | None => None,
+                };
+            let first = containers(pod).filter_map(troubled_run_start).min();
             event.last_timestamp.is_some() && event.last_timestamp < first
         }
         _ => false,

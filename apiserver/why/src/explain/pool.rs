@@ -22,7 +22,8 @@ pub fn name(pool: &ResourcePool) -> &str {
     pool.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// Returns the weight that applies now.
+/// Returns the weight that applies now. With a `weightRange`, it follows the pool's past usage, and
+/// the status has the current value.
 pub fn current_weight(pool: &ResourcePool) -> f64 {
     let status = pool.status.as_ref();
     let adjusted = pool
@@ -76,7 +77,8 @@ fn spending(pool: &ResourcePool, now: Timestamp) -> Option<&BTreeMap<String, f64
         .then_some(&spending.namespaces)
 }
 
-/// Returns the reserve price, if the namespace has spent its budget and so competes at that price.
+/// Returns the cap on a namespace's bids, if it has spent its budget. The cap is the *reserve
+/// price*, which is the pool's minimum bid.
 pub(crate) fn bid_limit(pool: &ResourcePool, namespace: &str, now: Timestamp) -> Option<f64> {
     let spent = spending(pool, now).and_then(|all| all.get(namespace));
     let is_spent = spent.copied().unwrap_or_default() >= pool.spec.budget?.amount;
@@ -176,6 +178,7 @@ pub(crate) fn entitlement_line(pool_name: &str, all: &[ResourcePool]) -> Option<
 pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<Finding> {
     let usage = pool.status.as_ref()?.past_usage.as_ref()?;
     let shares = usage.resources.iter().filter_map(|resource| {
+        // The total is in thousandths, and the average in whole units.
         let all = Ratio::new(total.get(&resource.name).as_u128(), 1_000)?.to_f64();
         (all > 0.0).then(|| (resource.average / all, &resource.name))
     });
@@ -282,7 +285,9 @@ fn weighted_share(pool: &ResourcePool, total: &Resources) -> Ratio {
     share.per_weight(weight_milli)
 }
 
-/// Describes a `LimitedPrice` pool: its capacity C, its allocated resources and its reserve price.
+/// Describes a `LimitedPrice` pool, in which tasks bid for resources. As in
+/// `docs/reference/scheduling.md`, C is the pool's limit, or else the cluster's capacity, and ΣR is
+/// what is allocated to the pool.
 pub(crate) fn price_line(
     pool: &ResourcePool,
     total: &Resources,

@@ -33,10 +33,10 @@ pub(crate) struct SampleEndpoint {
     ports: Vec<(String, i32)>,
 }
 
-/// A line about the way to an endpoint.
+/// A finding about what stops or limits connections to an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReachabilityNote {
-    /// Set if no client can connect.
+    /// The reason to show in the list of problems. Set only if no client can connect.
     pub(crate) problem: Option<&'static str>,
     pub(crate) finding: Finding,
 }
@@ -283,7 +283,11 @@ fn ingress_note(
     })
 }
 
-/// A PeerSet has no group for a query without addresses.
+/// Whether the rule's peers are known to match no running Pod.
+///
+/// A controller resolves a policy's selectors to addresses, in a PeerSet of the same name. It omits
+/// the group of a rule that matches nothing. With an `ipBlock`, or without the PeerSet, clients may
+/// exist, so the answer is false.
 fn admits_nobody(policy: &str, rule: &NetworkPolicyIngressRule, peer_sets: &[PeerSet]) -> bool {
     let query = PeerQuery::ingress(rule);
     let peer_set = peer_sets
@@ -321,7 +325,9 @@ fn egress_note(
     })
 }
 
-/// Returns the policies without the limits that may not apply to this client.
+/// Returns the policies as they apply to one client Pod. Egress limits that do not select it are
+/// dropped, and an ingress rule that may admit it is opened to everyone. Only Pod labels are
+/// compared, so in doubt a policy is not blamed.
 pub(crate) fn against(client: &Pod, mut policies: Vec<NetworkPolicy>) -> Vec<NetworkPolicy> {
     let selects = |selector: &Option<_>| {
         selector

@@ -58,7 +58,7 @@ pub(crate) struct ContainerSettings<'a> {
     pub(crate) container: &'a Container,
 }
 
-/// A path of an error, and the mount that has it.
+/// A path that an error message names, and the innermost volume mount that contains it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MountedPath<'a> {
     path: &'a str,
@@ -94,7 +94,10 @@ impl<'a> ContainerSettings<'a> {
                 "localhost is this Pod itself, in which no other container runs; use the name of \
                  a Service to reach another Pod"
             );
-            (is_alone && self.spec.runtime_class_name.is_none()).then_some(text)
+            // A runtime class such as `process` may use the host's network without hostNetwork. Say
+            // nothing then, because localhost may be the host.
+            let has_default_runtime = self.spec.runtime_class_name.is_none();
+            (is_alone && has_default_runtime).then_some(text)
         } else {
             let is_token = line
                 .path_of(&MISSING)?
@@ -108,7 +111,7 @@ impl<'a> ContainerSettings<'a> {
         }
     }
 
-    /// Returns the path that the line misses, if a volume has it.
+    /// Returns the path that the line reports as missing, if it is under a volume mount.
     pub(crate) fn missing_path(self, line: &LogLine<'a>) -> Option<MountedPath<'a>> {
         // A web server's "not found" is about the path of a URL.
         if line.says(&["404"]) {
@@ -221,6 +224,7 @@ impl<'a> ContainerSettings<'a> {
 
     fn full(self, path: &'a str) -> Option<Finding> {
         let Some(MountedPath { volume, .. }) = self.mounted(path) else {
+            // PostgreSQL logs the name of a shared memory segment without the leading /dev/shm.
             let is_shm = path.starts_with("/dev/shm/") || path.starts_with("/PostgreSQL.");
             return (is_shm && self.mounted("/dev/shm").is_none()).then(|| {
                 finding!(
@@ -248,13 +252,14 @@ impl<'a> ContainerSettings<'a> {
         ))
     }
 
-    /// A database or an SSH server denies permissions too, so the error must be a system call's.
+    /// Explains a denied permission by the container's user, its capabilities or a volume.
     fn denied(self, line: &LogLine<'a>) -> Option<Finding> {
         let of_container = self.container.security_context.as_ref();
-        let shared = self.spec.security_context.as_ref();
+        let of_pod = self.spec.security_context.as_ref();
         let user = of_container
             .and_then(|context| context.run_as_user)
-            .or_else(|| shared?.run_as_user);
+            .or_else(|| of_pod?.run_as_user);
+        // `None` if it runs as root, or as the image's user, whom the spec does not show.
         let who = user
             .filter(|user| *user != 0)
             .map(|user| finding!(DeniedToUser, "it runs as user {user} (runAsUser)", user));
@@ -282,7 +287,9 @@ impl<'a> ContainerSettings<'a> {
             }
             mounted.denied_by_host()
         });
-        let is_call = path.is_some()
+        // A database or an SSH server also says "permission denied", about a login. Blame the
+        // securityContext only if the line names a path or a system call.
+        let is_system_call = path.is_some()
             || line.says(&[
                 "errno",
                 "mkdir",
@@ -294,14 +301,14 @@ impl<'a> ContainerSettings<'a> {
                 "setgid",
                 "setgroups",
             ]);
-        if of_volume.is_some() || !is_call || path.is_some_and(is_kernel_file) {
+        if of_volume.is_some() || !is_system_call || path.is_some_and(is_kernel_file) {
             return of_volume;
         }
 
         let dropped = || self.dropped(&["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"]);
         // Without an fsGroup, nothing makes a volume writable for the container's user. If the path
         // is in a volume, advise that before a change of the user.
-        let lacks_group = shared.is_none_or(|context| context.fs_group.is_none())
+        let lacks_group = of_pod.is_none_or(|context| context.fs_group.is_none())
             && line.says(&["permission denied"]);
         match (who, mounted) {
             (Some(who), Some(mounted)) if lacks_group => Some(finding!(
@@ -310,7 +317,7 @@ impl<'a> ContainerSettings<'a> {
                 who,
                 name = mounted.volume.name
             )),
-            // A relative path may be in any volume.
+            // The line has no absolute path, so the volume is unknown. Guess the first claim.
             (Some(who), None)
                 if path.is_none()
                     && let Some(mount) = self.claim_mount() =>
@@ -402,6 +409,7 @@ fn is_kernel_file(path: &str) -> bool {
 
 impl MountedPath<'_> {
     /// Explains that the path is missing. `keys` are those of the volume's ConfigMap or Secret.
+    /// They are `None` for other volumes, or if that object could not be read.
     pub(crate) fn missing(
         self,
         line: &LogLine<'_>,
@@ -412,11 +420,11 @@ impl MountedPath<'_> {
         let at = &self.mount.mount_path;
         let inside = self.inside();
         if let Some(host) = &self.volume.host_path {
-            let has_type = host
+            let must_exist = host
                 .type_
                 .as_ref()
                 .is_some_and(|path_type| !path_type.is_empty() && !path_type.ends_with("OrCreate"));
-            let advice = (!has_type).then_some(phrase!(
+            let advice = (!must_exist).then_some(phrase!(
                 "; check its spelling: a path that does not exist is created empty, unless its \
                  type is Directory or File"
             ));
@@ -431,6 +439,7 @@ impl MountedPath<'_> {
         }
 
         let Some(first) = inside.split('/').find(|part| !part.is_empty()) else {
+            // The path is the mount point itself, where the program may have expected a file.
             return line.says(&["is a directory"]).then(|| {
                 finding!(
                     FileMissing,
@@ -442,9 +451,9 @@ impl MountedPath<'_> {
         };
 
         let Some(keys) = keys else {
-            let is_written =
+            let is_data_volume =
                 self.volume.empty_dir.is_some() || self.volume.persistent_volume_claim.is_some();
-            return (is_written && !line.says(&["is a directory"])).then(|| {
+            return (is_data_volume && !line.says(&["is a directory"])).then(|| {
                 finding!(
                     FileMissing,
                     "{path} is in the volume {name}, which hides any files that the image has in \

@@ -155,7 +155,8 @@ impl Phrase {
             .collect()
     }
 
-    /// Renders the innermost argument that is named `root_cause`, or else the whole phrase.
+    /// Renders the short form for a table row. A template marks the part to keep by naming an
+    /// argument `root_cause`, and the innermost one wins. Without one, it is the whole phrase.
     pub(super) fn root_cause(&self) -> String {
         match self.argument("root_cause") {
             Some(PhraseArgument::Phrase(nested)) => nested.root_cause(),
@@ -164,6 +165,8 @@ impl Phrase {
         }
     }
 
+    /// Applies `change` to every text and object name in the evidence, for example to remove
+    /// control characters. The words of the templates stay as they are.
     pub(super) fn map_quoted(&mut self, change: &dyn Fn(&str) -> String) {
         for (_, argument) in &mut self.arguments {
             match argument {

@@ -3,7 +3,8 @@
 
 use serde::Serialize;
 
-/// The kind of a finding. Many are context and no fault: the crate `health` judges that.
+/// The kind of a finding. Many kinds only give context. Whether an object has a fault is decided by
+/// the crate `health`, and not by these.
 ///
 /// The names appear in responses. Add variants freely, but do not rename one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -165,7 +166,10 @@ pub(crate) enum Reason {
     SnapshotFailed,
     StoreQuotaFull,
     WebhookUnavailable,
+    /// After an outage, the cluster postpones actions such as replacing unreachable agents' tasks.
     RecoveryHold,
+    /// Placement or some objects are paused, because the cluster was restored from a snapshot.
     RestoreHold,
+    /// When the last recovery hold ended, and what had caused it.
     PastHold,
 }

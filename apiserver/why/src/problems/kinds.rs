@@ -118,7 +118,11 @@ impl ScannedKind {
         )
     }
 
-    /// Returns the query of its list. With nothing else to judge, only a deletion can be stuck.
+    /// Returns the query string for listing this kind.
+    ///
+    /// Most built-in kinds without a status can only be stuck in deletion, and the health of Pods,
+    /// Tasks and workloads comes from a separate scan. For both, read only the objects that are
+    /// being deleted.
     pub(crate) fn query(&self) -> &'static str {
         let has_status = self
             .subresources

@@ -30,14 +30,17 @@ type ExplainedHealth = (Health, Vec<Finding>);
 impl ProblemGroups {
     /// Adds the problems of the object with this JSON text.
     pub(crate) fn add_object(&mut self, kind: &ScannedKind, json: &str) {
-        // A custom resource may have fields of other types, which only a tree lets the decoder skip.
+        // A custom resource may give a field another type than we expect, as in `conditions: 3`. If
+        // decoding the text fails, retry from a JSON `Value`, where the decoder can skip that
+        // field.
         let object = codec::from_str::<ObjectOutline>(json).unwrap_or_else(|_error| {
             ObjectOutline::read(&codec::from_str(json).unwrap_or_default())
         });
         let name = &object.metadata.name;
         let namespace = &object.metadata.namespace;
 
-        // A Pod and its Task are one problem, which `add_pod` may have found.
+        // A Pod and its Task have the same name, and count as one problem. Skip this one if either
+        // has been seen, here or as a problem in `add_pod` or `add_task`.
         let is_run = matches!(&*object.qualified_kind(), "Pod" | "Task");
         if is_run && !self.unhealthy.insert((namespace.clone(), name.clone())) {
             return;
@@ -57,7 +60,8 @@ impl ProblemGroups {
 
         let mut found = explained_problems(&object, json, &subject, self.now);
         let lifecycle = stuck_deletion(&object, self.now).or_else(|| {
-            // A condition says more than `Pending` does, but must not hide a loss.
+            // A condition says more than a phase such as `Pending`, so it replaces that. A phase at
+            // the level `Failing`, such as `Lost`, is too serious to omit, and is listed as well.
             stuck_phase(&object, json, self.now)
                 .filter(|health| found.is_empty() || health.level == HealthLevel::Failing)
         });
@@ -87,8 +91,8 @@ impl ProblemGroups {
     }
 }
 
-/// Returns the problem that the kind's own rule finds, or else those of the conditions. Without
-/// lines, the object's own explanation is shown.
+/// Returns the problem that the kind's own rule finds, or else those of the conditions. For a
+/// problem without findings, the list shows what `why` says about the object.
 fn explained_problems(
     object: &ObjectOutline,
     json: &str,
@@ -172,7 +176,8 @@ fn unmet_dependency(json: &str, subject: &ObjectName) -> Option<ExplainedHealth>
     ))
 }
 
-/// Other entries of a quota are meant to be used up, and a rejected Pod shows in its workload.
+/// Reports a namespace that has nearly used up its quota of stored bytes. Other entries, such as
+/// `pods`, are meant to be used up, and a Pod that they reject shows as a problem of its workload.
 fn full_quota(json: &str) -> Option<ExplainedHealth> {
     let status = codec::from_str::<ResourceQuota>(json).ok()?.status?;
     let Quantity(used) = status.used?.remove(QUOTA_ENTRY)?;
@@ -212,7 +217,8 @@ fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Hea
         ("PersistentVolumeClaim", _) if awaits_import(&codec::from_str(json).ok()?) => {
             stuck("AwaitsImport")
         }
-        // A group waits for a parent, or its tasks are listed. A claim's class decides about it.
+        // These may be pending by design, and are judged elsewhere: a group by its dependencies and
+        // its tasks, and a claim by `add_pending_claims`, which reads its StorageClass.
         ("TaskGroup" | "PersistentVolumeClaim", _) => return None,
         (_, Some("Pending")) => stuck("Pending"),
         // An AgentGroup has a timeout of its own for hosts that start.
@@ -230,7 +236,8 @@ fn is_superseded(volume: &str) -> bool {
     claim.is_some_and(|claim| claim.uid == SUPERSEDED_UID)
 }
 
-/// The claim shows the faults of such a Volume, until an import gives it another.
+/// Whether the Volume backs a PersistentVolumeClaim. The claim reports the faults of its current
+/// Volume, so listing both would show them twice.
 fn is_of_claim(volume: &ObjectOutline) -> bool {
     volume.metadata.namespace == VOLUME_NAMESPACE && volume.metadata.name.starts_with("pvc-")
 }

@@ -1,4 +1,6 @@
 //! Makes the `QueueItem` of each kind of object, without its pool and position.
+//!
+//! A *parent* is work that a group or a Job depends on. It is not the object's owner.
 
 use health::UnmetDependency;
 use k8s_openapi::api::batch::v1::Job;
@@ -45,7 +47,8 @@ impl QueueItem {
             .and_then(|status| status.waiting.as_ref());
         item.explain(waiting);
 
-        // All tasks of a class have the same explanation, but the capacity is held for one.
+        // The scheduler gives tasks with the same request one explanation, but holds capacity for
+        // only one of them. Show the hold on that task alone, or it would appear once for each.
         if let Some(held) = waiting.and_then(|waiting| waiting.held.as_ref())
             && held.task != item.name
         {
@@ -133,9 +136,11 @@ impl QueueItem {
 
         let metadata = &reservation.metadata;
         let mut item = Self::new("reservation", metadata, &spec.resources, missing);
-        if status.waiting.is_some() && !status.is_ahead() {
+        let starts_later = status.is_ahead();
+        if status.waiting.is_some() && !starts_later {
             item.explain(status.waiting.as_ref());
-            // The forecast is for the next agent only.
+            // The forecast says when the reservation gets one more agent. If it lacks several, that
+            // would promise too early a start, so show none.
             if missing > 1 {
                 item.expected_start = None;
             }
@@ -143,7 +148,7 @@ impl QueueItem {
         }
 
         let phase = status.phase.as_deref().unwrap_or("Pending");
-        let is_confirmed = status.is_ahead() && !health::of_reservation(status).is_problem();
+        let is_confirmed = starts_later && !health::of_reservation(status).is_problem();
         let message = status.message.as_deref();
         let default = is_confirmed.then_some("it waits for its start");
         item.set_cause(phase, message.or(default).unwrap_or_default());

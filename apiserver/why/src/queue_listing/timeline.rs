@@ -1,4 +1,8 @@
 //! `AgentTimelines`: what occupies each agent, from when until when.
+//!
+//! The *caller* is the user who asks. Work that was listed with their permissions appears as named
+//! *spans*. Other work is read with the server's permissions, and appears only as sums without
+//! names. Without it, a full agent would look empty.
 
 mod span;
 mod sums;
@@ -79,13 +83,21 @@ impl TimelineWork {
 /// Which agents are shown first if there are too many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TimelineRank {
+    /// It has a planned run, a hold, a reservation or maintenance.
     Booked,
+    /// It has only running tasks.
     Busy,
     Idle,
 }
 
-/// Collects spans, and keeps only those that are shown. Running tasks must follow the caller's
-/// other objects, and the work of other namespaces must follow [`Self::close_agents`].
+/// Collects spans, and keeps only those that are shown.
+///
+/// An agent's first span fixes its rank, so add in this order:
+///
+/// 1. Agents, pending tasks, reservations and holds.
+/// 2. Running tasks.
+/// 3. Idle agents, with [`Self::close_agents`].
+/// 4. The work of other namespaces, which counts only on agents that are already shown.
 #[derive(Debug)]
 pub(crate) struct TimelineBuilder<'a> {
     now: Timestamp,
@@ -117,6 +129,7 @@ impl<'a> TimelineBuilder<'a> {
         for window in &agent.spec.maintenance {
             if window.until.as_ref().is_none_or(|at| at.0 > self.now) {
                 let span = TimelineSpan {
+                    r#type: TimelineSpanType::Maintenance,
                     start: window.from.clone(),
                     end: window.until.clone(),
                     ..TimelineSpan::default()

@@ -36,6 +36,7 @@ impl Diagnosis<'_> {
 
     async fn owned_tasks(self, owner: &ObjectMeta) -> Vec<Finding> {
         let mut tasks: Vec<Task> = self.search("apis/stoa.dev/v1", "tasks", owner).await;
+        // Pods are counted separately, so leave out the Tasks that run them.
         tasks.retain(|task| task.spec.pod.is_none());
         if tasks.is_empty() {
             return Vec::new();
@@ -54,7 +55,9 @@ impl Diagnosis<'_> {
             }
         }
 
-        let states = states.iter().map(|(state, all)| format!("{all} {state}"));
+        let states = states
+            .iter()
+            .map(|(state, count)| format!("{count} {state}"));
         let states = states.collect::<Vec<_>>().join(", ");
         let mut findings = vec![finding!(
             OwnedObjects,
@@ -62,13 +65,13 @@ impl Diagnosis<'_> {
             tasks = Phrase::count(tasks.len(), "Task"),
             states
         )];
-        for (example, all) in causes.into_values().take(CAUSES_MAX) {
+        for (example, count) in causes.into_values().take(CAUSES_MAX) {
             let mut cause = self.task(example).await;
-            cause.extend((all > 1).then(|| {
+            cause.extend((count > 1).then(|| {
                 finding!(
                     Omitted,
                     "and {others} more for the same reason",
-                    others = all - 1
+                    others = count - 1
                 )
             }));
             findings.extend(nested(cause));
@@ -125,7 +128,8 @@ impl Diagnosis<'_> {
         nested(findings)
     }
 
-    /// Returns the owner's objects of one kind.
+    /// Returns the owner's objects among the first `SEARCH_MAX` of one kind in the namespace.
+    /// Returns none if the list fails.
     async fn search<K: Resource + DeserializeOwned>(
         self,
         api: &str,
