@@ -69,7 +69,8 @@ impl ObjectOutline {
         self.metadata.creation_timestamp.as_ref().map(|at| at.0)
     }
 
-    /// Returns its kind. That of a custom resource has its API version, as it may be `Volume` too.
+    /// Returns the kind. A custom resource may reuse the name of a built-in kind, such as `Volume`,
+    /// so its API version is appended to tell them apart.
     pub(crate) fn qualified_kind(&self) -> Cow<'_, str> {
         if self.is_custom() {
             format!("{}.{}", self.kind, self.api_version).into()

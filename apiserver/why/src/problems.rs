@@ -129,7 +129,8 @@ pub(crate) struct ProblemGroups {
     /// By namespace and cause.
     groups: BTreeMap<(String, String), ProblemGroup>,
     pub(crate) progressing: usize,
-    /// Those that may wait by design, which their class decides.
+    /// Pending claims, to be judged later. Their StorageClass decides whether they are stuck, or
+    /// only wait for their first task.
     pub(crate) pending_claims: Vec<PersistentVolumeClaim>,
     /// Those whose failure rejects requests, each with the `KIND/NAME` of its configuration.
     pub(crate) required_webhooks: Vec<(ObjectName, ValidatingWebhook)>,
@@ -159,6 +160,7 @@ impl ProblemGroups {
             .collect();
         finished.sort_by_key(|job| Reverse(&job.metadata.creation_timestamp));
 
+        // The newest Job of each CronJob comes first. Drop it, so that the superseded ones remain.
         let mut seen = BTreeSet::new();
         finished.retain(|job| {
             controller(&job.metadata)
@@ -203,10 +205,10 @@ impl ProblemGroups {
         ))
     }
 
-    /// Returns the object's controller, and then that of each workload above it.
+    /// Returns the object's controller and, if that is a workload, its controller too.
     fn owners<'a>(&'a self, object: &'a ObjectMeta) -> impl Iterator<Item = &'a OwnerReference> {
         let next = |owner: &&OwnerReference| controller(&self.workloads.get(&owner.uid)?.metadata);
-        // Owner references can form a cycle.
+        // Two levels reach a Pod's Deployment or CronJob. The bound also ends a cycle of owners.
         std::iter::successors(controller(object), next).take(2)
     }
 
@@ -281,7 +283,8 @@ impl ProblemGroups {
         let changes = status.flat_map(|status| status.conditions.iter().flatten());
         let is_current = match owner {
             _ if !has_failed => true,
-            // Other workloads have replaced the Pod.
+            // Any workload but a Job replaces a failed Pod, so the failure no longer matters. A
+            // Job's failed Pod is listed while the Job has a problem and is not superseded.
             Some((uid, job)) => {
                 job.kind == PodOwnerKind::Job
                     && !self.superseded.contains(uid)
@@ -347,7 +350,9 @@ impl ProblemGroups {
 
         let namespace = task.namespace().unwrap_or_default();
         let subject = explain::label(&task);
-        // The names of Mesos tasks are often random. Other tasks with different names run different programs.
+        // Failures are grouped by program, which is guessed from the task's name without digits.
+        // Ignore the name if the cause is not in the program, and for Mesos tasks, whose names are
+        // often random. Otherwise one cause would be listed many times.
         let is_shared = task.spec.mesos.is_some()
             || matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
         let program = if is_shared {

@@ -142,7 +142,8 @@ impl Accounts {
         is_first_charge.then(|| (target, amount.clone()))
     }
 
-    /// Counts a task against its pool's `maxRunning`, or no longer.
+    /// Adds a task to the count for its pool's `maxRunning`, or subtracts it. Executors do not
+    /// count.
     pub(super) fn count_running(
         &mut self,
         task: &CachedTask,

@@ -1,7 +1,8 @@
 //! `AgentContention`: the agents on which built-in tasks keep displacing offers.
 //!
-//! A slow scheduler would lose every offer there before it could accept it. So offers on a contended agent
-//! are smaller (`round/offer_sizes.rs`), and those for pending tasks stay (`round/displace.rs`).
+//! A slow scheduler would lose every offer there before it could accept it. So offers on a
+//! contended agent are smaller (`round/offer_sizes.rs`). An offer that was made for pending tasks
+//! is also not displaced there while it is protected (`round/displace.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +33,9 @@ impl AgentContention {
         self.displacements.push_back((until, agent.clone()));
     }
 
-    /// Keeps an agent contended while built-in tasks arrive on it. They would displace a whole offer again.
+    /// On a contended agent, built-in tasks fit beside the smaller offers and displace nothing. So
+    /// their bindings extend the period too. Otherwise the agent would be offered whole again, and
+    /// the next task would displace that offer.
     pub(super) fn record_binding(&mut self, agent: &ObjectName, now: UnixMillis) {
         // Renew only after half of the period, so that a burst of bindings adds one entry to the
         // queue.

@@ -1,6 +1,9 @@
 //! `ExternalFrameworks`: which external frameworks to consider for offers, and on which agents. If no agent had
 //! anything to offer a framework, later rounds check only the agents that have freed capacity
 //! since. Reviving offers makes all agents eligible again.
+//!
+//! The ledger's *stamp* is a counter of the changes that may free capacity. Its *journal* has the
+//! agents of the recent changes.
 
 mod dropped;
 mod shared;
@@ -79,7 +82,8 @@ pub(super) struct ExternalFrameworks {
     withheld: BTreeSet<(ObjectKey, ObjectName)>,
     /// For each (framework, pool) pair, the agent at which its next search starts.
     next_agent: BTreeMap<(ObjectKey, ObjectName), Bound<ObjectName>>,
-    /// What was dropped last for each framework, and until when it counts.
+    /// Each framework's last launch that the launch check refused, and when to forget it. Until
+    /// then, offers on which it would fail again are withheld or reduced (`dropped.rs`).
     refused: BTreeMap<ObjectKey, (DroppedLaunch, UnixMillis)>,
     /// External frameworks are skipped until this time.
     backoff_until: Option<UnixMillis>,
@@ -129,20 +133,20 @@ impl ExternalFrameworks {
         }
 
         let stamp = accounts.ledger.stamp();
-        let unknown = Shares::offer_request(accounts.ledger.free());
+        let unsized_request = Shares::offer_request(accounts.ledger.free());
         let mut requests = demands.requests().peekable();
         let mut is_any_active = false;
         for key in &self.frameworks {
-            // A framework's place in the order depends on its next request. If the size of that is
-            // only a guess, just its age counts. Both lists are sorted by key, so they are walked
-            // together.
+            // A framework's place in the DRF order depends on the size and age of its next request.
+            // If the size is only a guess, use a request of the same age without a size. `requests`
+            // and `frameworks` are both sorted by key, so they are walked together.
             while requests.next_if(|(owner, ..)| *owner < key).is_some() {}
             let next = match requests.next_if(|(owner, ..)| *owner == key) {
                 Some((_, request, is_guess)) if is_guess => {
-                    Cow::Owned(Arc::new(unknown.as_old_as(request)))
+                    Cow::Owned(Arc::new(unsized_request.as_old_as(request)))
                 }
                 Some((_, request, _)) => Cow::Borrowed(request),
-                None => Cow::Borrowed(&unknown),
+                None => Cow::Borrowed(&unsized_request),
             };
 
             let Some(framework) = cache.frameworks.get(key) else {
@@ -152,7 +156,8 @@ impl ExternalFrameworks {
                 continue;
             }
             for pool in framework.unsuppressed_pools() {
-                // An active framework stays active, and `fill` checks it when it is served.
+                // The framework is still in the DRF order with this request. Skip the checks below:
+                // `AllocationRound::fill` removes it if it cannot be served.
                 if accounts.shares.request_of(key, pool) == Some(&**next) {
                     is_any_active = true;
                     continue;
@@ -172,8 +177,9 @@ impl ExternalFrameworks {
         is_any_active
     }
 
-    /// Returns where the framework's search resumes. An agent on which it still has an offer goes first,
-    /// because only offers of one agent can be combined.
+    /// Returns where the framework's search resumes, normally after the agent that it was offered
+    /// last. If it still has an offer on that agent, the search starts there, because only offers
+    /// of one agent can be combined.
     pub(super) fn first_agent_for(
         &self,
         offers: &OfferIndex,

@@ -24,8 +24,9 @@ const STEP_WORK_MAX: usize = 4_000;
 /// The same for a whole forecast. The waiters that have not started by then get no start.
 const WORK_MAX: usize = 400_000;
 
-/// After half of that work, each round advances the time by at least this fraction of the time so far.
-/// In a large cluster, thousands of tasks end before a large one fits.
+/// In a large cluster, thousands of tasks may end before a large one fits, and a round for each
+/// would use up [`WORK_MAX`]. So once half of that is spent, each step in time is at least the
+/// virtual time so far divided by this. Later starts are then less exact.
 const COARSE_STEP_DIVISOR: u64 = 25;
 
 /// How far a forecast looks ahead. A task may declare a duration that would overflow the clock.

@@ -188,8 +188,10 @@ impl OfferTracker {
         }
     }
 
-    /// Handles a change of a Reservation or Volume on the agent, which an accepted offer may wait
-    /// for. If it `overrides_offers`, returns the offers to rescind because it took their resources.
+    /// Handles a change of a Reservation or Volume on the agent. An accept may have created it from
+    /// offered resources (a *conversion*), and that offer settles only once the object is seen.
+    /// `overrides_offers` says that the object may take resources that are on offer. If it has,
+    /// returns the offers to rescind.
     pub(super) fn on_conversion(
         &mut self,
         ledger: &Ledger,
@@ -222,7 +224,9 @@ impl OfferTracker {
             .collect()
     }
 
-    /// A Mesos framework gets a new reservation in an offer that is as large as one that it may have declined.
+    /// Clears the decline filters on the agent for the Mesos frameworks that may use a new
+    /// reservation. Their offers combine reserved and unreserved resources, so the total does not
+    /// change. An earlier decline would otherwise hide the reservation from them.
     pub(super) fn clear_mesos_filters(
         &mut self,
         cache: &ObjectCache,

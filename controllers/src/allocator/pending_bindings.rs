@@ -27,8 +27,9 @@ const RESENDS_MAX: u32 = 3;
 
 const HTTP_CONFLICT: u16 = 409;
 
-/// How long a binding that keeps conflicting waits for the watch to show what has changed. A rejection
-/// needs no log entry, so all resends could otherwise fail before that.
+/// How long a binding that keeps conflicting waits for the watch to show the task's new version.
+/// The server rejects a stale version without a Raft commit, so it can answer faster than the
+/// watch. Without the wait, all resends could be spent on that version.
 const CONFLICT_WAIT: Span = Span::from_secs(1);
 
 /// A binding that the watch has not confirmed yet.
@@ -40,7 +41,7 @@ pub struct PendingBinding {
     pub amount: Resources,
     /// When the task was placed.
     placed_at: UnixMillis,
-    /// The terms of the run, if there are any.
+    /// The run's time limits, backfill deadline and price, if it has any.
     terms: Option<Box<RunTerms>>,
     /// The offers that must be gone before it is sent.
     displaced: Vec<ObjectKey>,
@@ -92,7 +93,9 @@ impl PendingBinding {
             .terms
             .as_ref()
             .and_then(|terms| terms.backfill_until.as_ref());
-        // It can be evicted at once.
+        // An evictable task may backfill capacity that is held for a unit whose start is unknown.
+        // Its deadline is then the time of its placement. It can be evicted whenever the unit needs
+        // the capacity, so plans treat the run as ending now.
         if until.is_some_and(|at| at.0.as_millisecond().unsigned_abs() <= self.placed_at.ms()) {
             run.end = StartEstimate::At(now);
         }
@@ -235,7 +238,7 @@ impl PendingBindings {
         now: UnixMillis,
     ) {
         match result {
-            // The watch will report the outcome of a task that is missing here.
+            // If the response lacks a task's object, its binding stays until the watch resolves it.
             Ok(objects) => {
                 for (key, object) in keys.iter().zip(objects) {
                     self.confirm(key, object.version().unwrap_or(0));
@@ -313,9 +316,10 @@ impl PendingBindings {
         }
     }
 
-    /// Returns the write that repeats a binding after a conflict, if the tasks still request the
-    /// same. The usual conflict is with a write of `status.waiting`. Giving up the capacity for
-    /// that would let a later task start first.
+    /// Returns the write for a binding that has conflicted or was deferred, if its tasks still
+    /// request the same and its agents are open. Either case counts against [`RESENDS_MAX`]. The
+    /// usual conflict is with a write of `status.waiting`. Giving up the capacity for that would
+    /// let a later task start first.
     fn resend(
         &mut self,
         accounts: &Accounts,

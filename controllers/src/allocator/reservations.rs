@@ -116,7 +116,8 @@ fn offers_beyond_limits(
     beyond.map(|offer| offer.key.clone())
 }
 
-/// Sets the reservation's bookings. Returns the offers whose window is outdated by that.
+/// Sets the reservation's bookings. An offer shows its agent's next booking as a maintenance
+/// window, so this returns the offers on agents that have gained or lost the booking.
 fn update_bookings(
     accounts: &mut Accounts,
     offers: &OfferTracker,
@@ -168,8 +169,9 @@ pub(super) fn update_static_reservations(
     let mut stale: BTreeSet<ObjectKey> = holds.clone().filter(is_static).cloned().collect();
     let dynamic = holds.filter_map(|key| cache.reservations.get(key));
 
-    // A refinement takes its resources from the nearest ancestor pool, which sorts last.
-    // Otherwise they would be held twice.
+    // A Mesos reservation may *refine* a static one: it takes a part of it for a descendant pool.
+    // Subtract that part from the nearest ancestor's reservation, which sorts last. Otherwise it
+    // would be held twice.
     for part in dynamic.filter(|part| part.refines_static()) {
         let mut above = left.iter_mut().rev();
         let above = above.find(|(pool, _)| ***pool != part.pool && is_within(&part.pool, pool));

@@ -234,8 +234,8 @@ impl<'a> AllocationRound<'a> {
             }
         }
 
-        // The round was cut short, so the free capacity is not left over. The next round continues
-        // with the waiting units.
+        // The task budget ran out, so waiting units may still need the free capacity. Keep it for
+        // the next round, and offer none to the frameworks that are served last.
         if self.budget == 0 {
             for (key, pool) in &placing {
                 self.allocator.accounts.shares.deactivate(key, pool);
@@ -289,13 +289,15 @@ impl<'a> AllocationRound<'a> {
         )
     }
 
-    /// A forecast assumes that a scheduler launches what it waits for, and nothing else.
+    /// Whether the framework is served with offers. A forecast makes none: it assumes that an
+    /// external scheduler launches its waiting tasks, and nothing else.
     fn gets_offers(&self, framework: &CachedFramework) -> bool {
         framework.scheduler == Scheduler::External && self.allocator.forecast.is_none()
     }
 
-    /// Whether the external framework gets only what nothing else waits for. With their empty
-    /// shares, frameworks that let offers expire would pass the free capacity around forever.
+    /// Whether the external framework gets only what queued work leaves. A framework that lets its
+    /// offers expire keeps a small share, and so stays early in DRF order. Several of them would
+    /// otherwise be offered the free capacity in turn, forever.
     fn is_served_last(&self, key: &ObjectKey) -> bool {
         let demands = &self.allocator.demands;
         let starvation = self.allocator.holds.starvation();

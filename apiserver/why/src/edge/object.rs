@@ -125,7 +125,8 @@ pub(super) async fn diagnose_object(
     findings.extend(explain_deletion(client, object).await?);
 
     let named = named_in_fields(object, outline)?;
-    // The status of a Reservation or Volume may name a pool that nothing has read yet.
+    // A Reservation or Volume may name a pool that does not exist. Look the pool up only so that
+    // `missing` records that. Otherwise the response would have a dead link.
     if let Some(pool) = named.iter().find(|reference| reference.is_pool()) {
         _ = diagnosis.find_at::<Value>(&pool.path()).await;
     }
@@ -262,7 +263,8 @@ fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<F
         let replaced = conditions
             .iter()
             .find(|condition| condition.kind == TASKS_REPLACED);
-        // The task's own message has the other reasons.
+        // `OthersFirst` means that many hosts were lost, and replacement is rate-limited. Quote
+        // only that reason, because the task's own message already gives any other.
         let replaced =
             replaced.filter(|condition| condition.reason.as_deref() == Some("OthersFirst"));
         let message = replaced.and_then(|condition| condition.message.as_deref());
@@ -289,8 +291,9 @@ async fn explain_recovery(client: &Client) -> Vec<Finding> {
     }
 }
 
-/// Explains a hold that stops the deadlines of this kind. A task has it in its own status, which
-/// users can read without access to the RecoveryState.
+/// While the cluster recovers from an outage or a restore, some controllers and timeouts are
+/// paused. Says so for the kinds that this affects. A task reports the pause in its own status,
+/// which users can read without access to the RecoveryState.
 async fn explain_hold(client: &Client, outline: &ObjectOutline) -> Vec<Finding> {
     let has_deadlines = matches!(
         outline.type_(),
@@ -378,12 +381,14 @@ fn explain_conditions(
     findings.extend(conditions.map(explain::format_condition));
     findings.extend(owned);
 
-    let has_context = matches!(
+    // The caller appends findings about related objects and about a deletion. "No further status"
+    // would contradict them.
+    let has_related_objects = matches!(
         outline.type_(),
         (API_VERSION, "ResourcePool" | "Framework" | "Agent")
     );
     let is_deleting = outline.metadata.deletion_timestamp.is_some();
-    if findings.len() == 1 && !has_context && !is_deleting {
+    if findings.len() == 1 && !has_related_objects && !is_deleting {
         findings.push(finding!(
             NoStatus,
             "no further status; see `stoa describe` for details"

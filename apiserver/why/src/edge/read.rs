@@ -28,7 +28,7 @@ pub(super) const LOCAL_READ: &[(&str, &str)] = &[
     ("resourceVersionMatch", "NotOlderThan"),
 ];
 
-/// A few lines of a log have no size limit of their own.
+/// A request for a log limits the number of lines, but a line can be of any length.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// The result of reading from the API.

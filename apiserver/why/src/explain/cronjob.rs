@@ -104,14 +104,16 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Fi
             );
             return Some(("LastRunFailed", line));
         }
-        // The controller needs a moment to start a run, so one that has just become due is not missed.
+        // The controller needs a moment to start a run. So a due run counts as missed only after
+        // the grace period of `Health::stuck`.
         0 => next_after(started.max(succeeded))
             .filter(|due| Health::stuck("", Some(*due), now).is_problem()),
-        // The active runs may yet succeed. But if more runs were due since the last success than
-        // are active, one of them has failed or was skipped.
+        // The active runs may yet succeed. But if more runs were due between the last success and
+        // the last start than are active, one of them has failed or was skipped.
         active => {
             let mut due = std::iter::successors(next_after(succeeded), |at| next_after(Some(*at)));
-            if due.nth(active)? > started? {
+            let are_all_due_runs_active = due.nth(active)? > started?;
+            if are_all_due_runs_active {
                 return None;
             }
             next_after(succeeded)

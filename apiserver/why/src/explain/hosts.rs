@@ -46,7 +46,8 @@ const NAME_LEADS: [&str; 4] = [
     "mysql server on",
 ];
 
-/// Words that follow such a phrase if it has no name, or that are none of a Service.
+/// Words that can stand where an error has its host name, but name no Service. An example is
+/// `failed` in `lookup failed`.
 const NOT_HOSTS: [&str; 9] = [
     "error",
     "failed",
@@ -214,7 +215,9 @@ impl ServiceHostName {
     /// names. `namesakes` are the Services of that name in any namespace.
     pub(crate) fn missing(&self, services: &[Service], namesakes: &[Service]) -> Option<Finding> {
         let name = &self.service;
-        // Only a Service proves that the host is not an external one.
+        // `example.com` parses as the Service `example` in the namespace `com`. If that namespace
+        // has no Services, and no Service anywhere has that name, assume an external host and
+        // report nothing.
         let place = match &self.namespace {
             None => phrase!("this namespace"),
             Some(_) if services.is_empty() && namesakes.is_empty() => return None,
@@ -314,7 +317,8 @@ pub(crate) fn unreached<'a>(
 ) -> Option<(&'a Service, Option<u16>)> {
     services.iter().find_map(|service| {
         let ip = service.spec.as_ref()?.cluster_ip.as_deref()?;
-        // A name alone may be any word of the sentence.
+        // A Service's name, such as `postgres`, may also be an ordinary word of the message. Count
+        // it as a host only if it has a port or follows `connect to`.
         let mut addresses = line.addresses().filter(|(host, port)| {
             let named = ServiceHostName::parse(host, pod).filter(|named| named.namespace.is_none());
             let is_host = port.is_some() || line.word_after(&["connect to"]) == Some(*host);
@@ -322,11 +326,11 @@ pub(crate) fn unreached<'a>(
                 || (is_host && named.is_some_and(|named| named.service == service.name_any()))
         });
         let (_, port) = addresses.next()?;
-        let named = || line.word_after(&["port"])?.parse().ok();
+        let port_in_words = || line.word_after(&["port"])?.parse().ok();
         Some((
             service,
             port.or_else(|| addresses.find_map(|address| address.1))
-                .or_else(named),
+                .or_else(port_in_words),
         ))
     })
 }
@@ -354,7 +358,8 @@ pub(crate) fn configured_port(
     ports.all(|port| port == first).then_some(first)
 }
 
-/// Explains an error about the value of a variable that Pods get for a Service.
+/// Explains an error that a service link causes. For a Service `db`, Pods get
+/// `DB_PORT=tcp://IP:PORT`. A program that expects a number in that variable fails, and logs it.
 pub(crate) fn service_link(line: &LogLine<'_>, services: &[Service], pod: &Pod) -> Option<Finding> {
     let has_links = pod.spec.as_ref()?.enable_service_links != Some(false);
     // A program that fails to connect has understood the address, so the variable is not at fault.

@@ -73,6 +73,8 @@ pub(crate) fn excerpt(log: &str) -> Vec<String> {
     match shown.last().copied() {
         Some(last) if lines.len() > SHOWN_LINES => {
             shown.extend((last + 1..lines.len()).take(FOLLOWING_LINES));
+            // Fatal lines were preferred, but the program may have gone on and failed later. So
+            // show the last error too, if it comes after all these lines.
             shown.extend(errors.last().filter(|at| **at > last + FOLLOWING_LINES));
         }
         // The log is short, or has no error: show its end.
@@ -120,10 +122,14 @@ fn without_stack_traces(log: &str) -> Vec<&str> {
         let line = all[at];
         let text = all[at].trim_start();
         let starts = |marks: &[&str]| marks.iter().any(|mark| text.starts_with(mark));
-        is_indented(line) && (starts(&["at ", "... "]) || at > 0 && is_python_file(all[at - 1]))
+        let is_java_or_node_frame = is_indented(line) && starts(&["at ", "... "]);
+        let is_python_source = is_indented(line) && at > 0 && is_python_file(all[at - 1]);
+        let is_go_function = all.get(at + 1).is_some_and(|next| is_go_file(next));
+        is_java_or_node_frame
+            || is_python_source
             || is_python_file(line)
             || is_go_file(line)
-            || all.get(at + 1).is_some_and(|next| is_go_file(next))
+            || is_go_function
             || starts(&[
                 "goroutine ",
                 "Traceback (most",

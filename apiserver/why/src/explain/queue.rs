@@ -18,7 +18,8 @@ pub(crate) struct ExplainedQueueOrder {
     bid_limit: Option<f64>,
 }
 
-/// Sort key. The lowest is scheduled first.
+/// The rank under the policy, its tie-breaker, and the time of queueing in microseconds. The lowest
+/// key is scheduled first.
 pub(crate) type QueueSortKey = (i64, i64, i64);
 
 impl ExplainedQueueOrder {
@@ -101,9 +102,10 @@ impl ExplainedQueueOrder {
             }
             (QueuePolicy::LimitedPrice, _) => {
                 let Price { dominant, bid, .. } = Price::new(task, &self.total, self.bid_limit);
-                // Without the cluster's total, only the bids can be compared.
-                let unknown = f64::from(self.total.is_zero());
-                let share = dominant.map_or(unknown, |(_, share)| share.to_f64());
+                // If the cluster's total is unknown, give every task a share of 1, so that the bids
+                // alone decide. Otherwise a task without a dominant resource has a share of 0.
+                let default_share = if self.total.is_zero() { 1.0 } else { 0.0 };
+                let share = dominant.map_or(default_share, |(_, share)| share.to_f64());
                 // Non-negative floats sort in the same order as their bit patterns.
                 let price = (bid > 0.0).then(|| (share / bid).to_bits());
                 (price.map_or(i64::MAX, saturating_i64), -priority)

@@ -107,7 +107,8 @@ impl QueueListingBuilder {
         }
         let mut item = QueueItem::of_task(task);
         let key = self.sort_key(task, &mut item);
-        if item.first_task.is_empty() {
+        let is_gang_member = !item.first_task.is_empty();
+        if !is_gang_member {
             return self.add(key, item);
         }
         let label = format!("{}/{}", item.kind, item.name);
@@ -193,10 +194,13 @@ impl QueueListingBuilder {
         };
         item.pool.clone_from(&reservation.spec.pool);
         let status = reservation.status.as_ref();
+        // A reservation that has yet to start needs no capacity now, so it gets no position.
         let competes = status.is_some_and(|status| status.waiting.is_some() && !status.is_ahead());
         self.add(competes.then(|| self.key_by_age(&item)), item);
     }
 
+    /// Adds an item to its queue. Without a `key`, the item does not compete for capacity, and is
+    /// listed after those that do.
     fn add(&mut self, key: Option<QueueSortKey>, mut item: QueueItem) {
         let mut owner = (item.namespace.clone(), item.framework.clone());
         let framework = self.context.frameworks.get(&owner);
@@ -208,8 +212,10 @@ impl QueueListingBuilder {
         if !item.held_agents.is_empty() {
             self.held.push(item.clone());
         }
-        let further = framework.iter().flat_map(|framework| &framework.spec.pools);
-        let pools = further.chain([&item.pool]);
+
+        // A query for one pool keeps the items that may run in that pool or in a descendant.
+        let other_pools = framework.iter().flat_map(|framework| &framework.spec.pools);
+        let pools = other_pools.chain([&item.pool]);
         let mut levels = pools.flat_map(|name| pool::with_ancestors(name));
         let wanted = self.pool.as_deref();
         if wanted.is_some_and(move |wanted| levels.all(|level| level != wanted)) {
@@ -324,7 +330,8 @@ impl ListedQueue {
     }
 }
 
-/// Fixes the pool's weight at the one that applies now.
+/// With a `weightRange`, a pool's weight follows its past usage. The listing computes the order
+/// without that history, so this sets a constant weight: the current one from the status.
 fn pinned(mut pool: ResourcePool) -> ResourcePool {
     pool.spec.weight = pool::current_weight(&pool);
     pool.spec.weight_range = None;

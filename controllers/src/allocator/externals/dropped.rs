@@ -19,9 +19,11 @@ const REFUSAL_TTL: Span = Span::from_mins(10);
 
 #[derive(Debug)]
 pub(super) enum DroppedLaunch {
-    /// A task, for something that its offer does not show.
+    /// A task that met an obstacle which offers do not show: inter-task affinity, or no Pod
+    /// address.
     Task(Arc<CachedTask>),
-    /// A group, although this pool had that many tasks left below its cap.
+    /// A launch that would have exceeded `maxRunning`. Has the pool, and how many more tasks the
+    /// cap allowed at that time.
     BeyondCap(ObjectName, Option<usize>),
     /// A task of any external framework, because it would not end before a reservation starts.
     Booked,
@@ -99,7 +101,8 @@ impl ExternalFrameworks {
         )
     }
 
-    /// A launch shows that the framework can use what the cap leaves.
+    /// Ends a refusal for `maxRunning`. The framework has now made a launch that fits under the
+    /// cap, so its offers need no longer be withheld.
     pub(crate) fn record_launch(&mut self, framework: &ObjectKey) {
         if let Some((DroppedLaunch::BeyondCap(..), _)) = self.refused.get(framework) {
             self.refused.remove(framework);

@@ -109,7 +109,7 @@ impl OfferTracker {
             .collect()
     }
 
-    /// Requeues the tasks that an offer has ended without.
+    /// Requeues the tasks that are still assumed when their offer ends. They were never launched.
     pub(super) fn abandon_launches(&mut self, accounts: &mut Accounts, offer: &ObjectKey) {
         self.set_task_slots(offer, 0);
         for launch in self.take_launches(accounts, offer) {

@@ -181,7 +181,8 @@ impl DeclineFilters {
 }
 
 /// Whether the offer is a subset of what was declined. Ports are compared by count only, since they
-/// differ between offers.
+/// differ between offers. `other_ports` is the number that was declined in offers from the agent's
+/// other sources.
 fn covers(declined: &Resources, other_ports: u32, offered: &Resources) -> bool {
     offered.ports().count() <= declined.ports().count() + other_ports
         && declined.contains(&offered.without_ports())

@@ -199,7 +199,9 @@ impl OfferTracker {
             .collect()
     }
 
-    /// Lets an offer of one reservation be merged with those of other sources. It must then be charged again.
+    /// Moves the offer's reservation from its `source` to its `reserved` parts, so that it can be
+    /// merged with offers from other sources. This releases its charge, so the caller must recharge
+    /// it.
     fn make_source_a_part(&mut self, accounts: &mut Accounts, key: &ObjectKey) {
         self.charge_offer(accounts, key, &Resources::default());
         if let Some(offer) = self.index.get_mut(key)

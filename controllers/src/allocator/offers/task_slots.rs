@@ -12,7 +12,8 @@ use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{CachedFramework, ObjectKey};
 use crate::tracked_offers::OfferState;
 
-/// The size of a task of a framework that has launched none, in thousandths of a CPU.
+/// The assumed size of a task until its framework has launched one, and the least that is ever
+/// assumed. In thousandths of a CPU.
 const FIRST_TASK_CPUS: i64 = 10;
 
 impl OfferTracker {

@@ -55,7 +55,8 @@ pub(super) struct BindContext<'a> {
     /// Whether other pools' guarantees leave enough unreserved resources for the unit.
     has_headroom: bool,
     pub(super) cause: PlacementCause,
-    /// If it takes a part of a limit that is held for a starved unit: when that one needs it.
+    /// Set if the unit backfills a part of its pool's limit that is held for a starved unit. It is
+    /// the time at which the starved unit needs that part.
     pub(super) limit_needed_at: Option<UnixMillis>,
 }
 
@@ -255,9 +256,9 @@ impl AllocationRound<'_> {
         Ok(())
     }
 
-    /// Places the unit outside the soft holds if possible. Otherwise it takes what is held for
-    /// starved tasks that it goes before, or is booked by a reservation for which it can be evicted, and
-    /// then what can be kept free on other agents instead.
+    /// Places the unit in up to three attempts. The first respects the soft holds. The second also
+    /// uses the holds of starved units that this unit precedes, and bookings for which it can be
+    /// evicted. The third uses holds for guarantees, if those can move to other agents.
     fn place_around_holds(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
         let mut placed = self.place_unit(context);
 
@@ -417,7 +418,9 @@ impl AllocationRound<'_> {
         Ok(found)
     }
 
-    /// For a unit that may not take all it needs from the unreserved resources: whether this part would.
+    /// Whether this placement takes unreserved resources that other pools' guarantees need. It is
+    /// called only for a unit without headroom, so any placement outside a reservation counts.
+    /// Inside one, only the part that exceeds the reservation can.
     fn takes_guarantees(
         &self,
         request: &PlacementRequest<'_>,

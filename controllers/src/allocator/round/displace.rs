@@ -115,7 +115,9 @@ impl AllocationRound<'_> {
             .costed_offers(context, &agent)
             .filter(|(cost, _)| displaces_offers && *cost <= max);
         let offers = Vec::from_iter(costed.map(|(_, offer)| offer));
-        // Scarce capacity is shared in DRF order, which is right again once the offer is no longer charged.
+        // An offer that is being rescinded is still charged to its framework, which distorts the
+        // DRF order. If capacity is scarce, wait until the charge is released. Otherwise this task
+        // could take resources that the other framework should get first.
         if is_scarce && offers.iter().any(|offer| offer.is_withdrawn()) {
             return None;
         }
@@ -153,8 +155,8 @@ impl AllocationRound<'_> {
             && !context.framework.is_reservation()
     }
 
-    /// Whether the framework's queue could take more than half of what no task uses. An offer that gave way
-    /// would then not be made up for.
+    /// Whether the framework's queued units could take more than half of a resource that is free or
+    /// on offer. A framework that loses an offer may then get no other.
     fn is_scarce(&self, context: &BindContext<'_>) -> bool {
         let ledger = self.allocator.ledger();
         let units = self

@@ -90,8 +90,9 @@ impl AllocationRound<'_> {
             || self.free_task_slots(framework, pool) == Some(0)
     }
 
-    /// Continues where the last grant was made, and wraps around. Otherwise a framework that may not have the
-    /// whole cluster would see only the first agents.
+    /// Makes a grant on the next agent that has something to offer. The search continues from the
+    /// last grant, and wraps around. Otherwise a framework with a limit would only ever see the
+    /// first agents.
     fn grant_next(&mut self, to: &OfferRecipient, wanted: Option<&Resources>, slice: bool) -> bool {
         let client = to.client_key();
         let Some(pool) = self.cache.pools.get(&to.pool) else {
@@ -136,7 +137,9 @@ impl AllocationRound<'_> {
                     &mut self.allocator.accounts,
                     &to.pool,
                 );
-                // The last of several agents may have got only the rest of a limit, so it goes first next time.
+                // The framework may have got only a part of this agent: the offer was reduced, or
+                // earlier agents in this round used most of its limit. Start the next search here
+                // then. Otherwise it might never be offered this agent whole.
                 let is_partial =
                     self.is_last_grant_partial || last.is_some_and(|last| last != name);
                 let next = if is_partial {

@@ -79,7 +79,8 @@ impl AllocationRound<'_> {
     }
 }
 
-/// Whether the offer is for the framework's pending tasks. It then gives way to nothing, so it must not grow.
+/// Whether the offer was made for the framework's pending tasks. On a contended agent, built-in
+/// tasks cannot displace it while it is protected. So it must not grow, or they would have no room.
 fn is_for_tasks(offer: &TrackedOffer, target: &ChargeTarget) -> bool {
     offer.target == *target && !offer.fitting.is_empty()
 }

@@ -17,9 +17,10 @@ use crate::model::{ObjectKey, ReservedParts, is_offerable};
 use crate::tracked_offers::size::{cap_to_total, is_within_demand};
 
 impl AllocationRound<'_> {
-    /// Offers the framework what its next placeholder needs, on the agent that suits it best.
-    /// Returns false if it does not fit, or if an ordinary offer does as well: when no capacity is
-    /// held for it, and either nothing competes for the rest of the agent or its size is a guess.
+    /// Offers the framework what its next placeholder needs, on the agent that suits it best. This
+    /// is done only if capacity is held for the placeholder, or if its size is known and queued
+    /// units compete. Returns false otherwise, or if it does not fit. The caller then tries a
+    /// grant.
     pub(super) fn offer_for_placeholder(
         &mut self,
         to: &OfferRecipient,

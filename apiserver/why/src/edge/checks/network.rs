@@ -54,6 +54,7 @@ pub(in crate::edge) async fn add_network(
         return Ok(None);
     }
 
+    // Group the policies by namespace only. The name in each key is empty.
     let policies = lister
         .grouped(NETWORKING, "networkpolicies", |_: &NetworkPolicy| None)
         .await?;
@@ -71,8 +72,8 @@ pub(in crate::edge) async fn add_network(
         let subject = ObjectName::new("service", &name);
         let key = (namespace, subject.to_string());
 
-        // A Service without endpoints is only a symptom while its workload has no available Pod, so
-        // it is not listed. Nor are the sockets of Pods read that are listed already.
+        // If a Service lacks endpoints because its workload has no available Pod, the workload is
+        // the cause, so the Service is not listed.
         if let Some(reason) = service::endpoint_problem(&service, slices)
             && !groups.waits_for_workload(&service)
         {
@@ -84,6 +85,7 @@ pub(in crate::edge) async fn add_network(
             );
         } else {
             let mut endpoints = SampleEndpoint::of(slices);
+            // Skip the Pods that are already listed. Their sockets would show the same problem.
             endpoints.retain(|endpoint| !groups.has_problem(&key.0, &endpoint.name));
             if !endpoints.is_empty() {
                 served.push((key, subject, endpoints));
@@ -123,6 +125,8 @@ pub(in crate::edge) async fn add_network(
 /// The events about outages, by the uid of their object.
 type OutageEvents = BTreeMap<Option<String>, Vec<Event>>;
 
+/// Lists the events in which agents report that they cannot serve an address or use a Secret. Such
+/// an event names it in `fieldPath`, so the query selects those where that is not empty.
 async fn outage_events(lister: &mut ScopedLister<'_>, kind: &str) -> ReadResult<OutageEvents> {
     let query = format!("?fieldSelector=involvedObject.kind%3D{kind},involvedObject.fieldPath!%3D");
     let mut all = OutageEvents::new();
@@ -146,6 +150,7 @@ fn outages(
     events.map_or_else(Vec::new, |events| outage::messages(events, groups.now))
 }
 
+/// Adds the Services that have an address on which an agent's proxy cannot listen.
 fn add_unserved(
     groups: &mut ProblemGroups,
     services: &BTreeMap<(String, String), Vec<Service>>,
@@ -181,6 +186,8 @@ async fn add_ingresses(
         groups.unchecked.insert(note);
     }
 
+    // A bad annotation on one Ingress can *close* its hosts: every request for them gets 503. That
+    // also breaks the namespace's other Ingresses for those hosts, so search all of them.
     let closers = service::host_closers(&all);
     let wanted: Vec<_> = all
         .iter()

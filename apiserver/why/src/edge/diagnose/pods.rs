@@ -34,8 +34,9 @@ impl Diagnosis<'_> {
         let example = group.example;
         let mut findings = vec![group.headline()];
         findings.extend(self.pod_evidence(example, Some(&group.cause)).await);
-        // Causes follow the log lines that they explain, so log lines at the very end have none. Only
-        // those, and the Pod's own message, are compared below with what its agent lacks.
+        // `pod_evidence` puts the causes that it finds after the log lines. So if the findings end
+        // with log lines, it found none. Only then are those lines compared below with the features
+        // that the agent lacks. The Pod's own message is always compared.
         let log = findings
             .iter()
             .rev()
@@ -125,7 +126,8 @@ impl Diagnosis<'_> {
                     .clone()
                     .filter_map(|probe| probe.cause(sockets.as_deref())),
             );
-            // A program may exit with 0 when a probe stops it.
+            // A program that is stopped for a failed probe may exit with 0. Prefer the probe's
+            // note, because `end_note` would say that the program had finished by itself.
             let restart = failed
                 .clone()
                 .find_map(|probe| probe.restart_note(self.now));
@@ -161,7 +163,8 @@ impl Diagnosis<'_> {
         }
     }
 
-    /// Returns the errors of the first container that has any, and their causes.
+    /// Returns the errors of the first container that has any, and their causes. With
+    /// `needs_cause`, a container counts only if a cause is found and its excerpt ends in an error.
     async fn reported_errors(self, pod: &Pod, needs_cause: bool) -> Vec<Finding> {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let path = format!("{}/{}", self.path("api/v1", "pods"), path_segment(name));
