@@ -106,7 +106,7 @@ pub(crate) fn containers_start_in_order_and_sidecars_stop_last() {
     host.until_file("log", "+a init +b +main");
     host.until_container("init", &extended(exited(0), json!({"ready": true})));
     host.delete_pod("20s");
-    host.until_state("p", "Finished");
+    assert_eq!(host.until_state("p", "Killed")["exitCode"], 0);
     assert_eq!(host.file("log"), "+a init +b +main -main -b -a");
 }
 
@@ -298,7 +298,7 @@ pub(crate) fn an_ephemeral_container_runs_once_beside_the_others() {
     let log = format!("{}?container=debug", host.log_path("p", 0));
     assert_eq!(host.get("stoa:servers", &log).1, "seen\n");
     host.delete_pod("20s");
-    host.until_state("p", "Finished");
+    assert_eq!(host.until_state("p", "Killed")["exitCode"], 0);
     assert_eq!(host.file("log"), "+main -main");
     assert_eq!(host.container_status("debug")["restartCount"], 0);
 }

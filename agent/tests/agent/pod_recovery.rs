@@ -88,7 +88,8 @@ pub(crate) fn no_container_runs_twice_however_often_the_agent_dies() {
     crash_until(&mut host, has("debug", exited(0)));
     host.delete_pod("20s");
     crash_until(&mut host, |host| host.file("../reported") == "true");
-    assert_eq!(host.cluster.task("p")["status"]["state"], "Finished");
+    assert_eq!(host.cluster.task("p")["status"]["state"], "Killed");
+    assert_eq!(host.cluster.task("p")["status"]["exitCode"], 0);
     let log = "init +side first +main debug hook -main -side";
     assert_eq!(host.file("log"), log);
     assert_nothing_is_left(&host);

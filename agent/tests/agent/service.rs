@@ -193,7 +193,7 @@ pub(crate) fn a_kill_sends_sigterm_and_then_sigkill_after_the_grace() {
     );
     let output = fs::read_to_string(host.sandbox("stubborn", 0).join("stdout")).unwrap();
     assert_eq!(output, "term\n");
-    let left = host.until_state("polite", "Finished");
+    let left = host.until_state("polite", "Killed");
     assert_eq!(
         (&left["exitCode"], &left["reason"]),
         (&json!(0), &json!("KillRequested"))
