@@ -15,6 +15,7 @@ use manifests::codec;
 use manifests::kinds::API_VERSION;
 use serde_json::Value;
 
+use super::diagnose::Diagnosis;
 use super::lister::ScopedLister;
 use super::read::{ReadResult, error_text};
 use crate::finding::{Finding, ObjectName};
@@ -51,6 +52,14 @@ pub(super) async fn problems_of(
         }
         ("v1", "Pod") if let Ok(pod) = codec::from_value(object) => groups.add_pod(pod),
         (API_VERSION, "Task") if let Ok(task) = codec::from_value(object) => groups.add_task(task),
+        // The status of other workloads has the problem of their Pods, but a Job's has only counts.
+        ("batch/v1", "Job") if let Some(job) = WorkloadView::read(object) => {
+            let diagnosis = Diagnosis::new(client, &outline.metadata.namespace);
+            for pod in Box::pin(diagnosis.pods(&job)).await.unwrap_or_default() {
+                groups.add_pod(pod);
+            }
+            groups.add_workloads();
+        }
         _ => groups.add_workloads(),
     }
 

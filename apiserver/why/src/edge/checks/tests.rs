@@ -10,7 +10,12 @@ use serde_json::{Value, json};
 use crate::workload::fixtures::{read, rows};
 use crate::{explain_object, list_problems};
 
-/// Serves one object named `x`, and the discovery of its kind. All other lists are empty.
+const UNSCHEDULABLE_POD: &str = "{
+    metadata: {name: p, namespace: ns, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: x, uid: u, controller: true}]},
+    status: {conditions: [{type: PodScheduled, status: 'False', reason: Unschedulable}]}}";
+
+/// Serves one object named `x`, and the discovery of its kind. A Job has one Pod that cannot be
+/// scheduled. All other lists are empty.
 fn client_with(object: Value, api_version: &'static str, plural: &'static str) -> Client {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let kind = json!({"resource": plural, "scope": "Namespaced", "verbs": ["list", "delete"]});
@@ -20,6 +25,7 @@ fn client_with(object: Value, api_version: &'static str, plural: &'static str) -
             "apis" => json!({"items": [{"metadata": {"name": group}, "versions": versions}]}),
             "x" => object.clone(),
             list if list == plural => json!({"items": [object]}),
+            "pods" if plural == "jobs" => json!({"items": [read::<Value>(UNSCHEDULABLE_POD)]}),
             _ => json!({"items": []}),
         };
         let response = Response::new(Body::from(body.to_string().into_bytes()));
@@ -39,6 +45,7 @@ async fn an_object_has_the_problems_that_the_list_has_for_it() {
         networking.k8s.io/v1 | Ingress | ingresses | spec: {} | Pending
         batch/v1 | CronJob | cronjobs | spec: {schedule: '0 * * * *'} | RunMissed
         batch/v1 | CronJob | cronjobs | spec: {schedule: '0 * * * *', suspend: true} |
+        batch/v1 | Job | jobs | status: {active: 1} | Unschedulable
         apps/v1 | Deployment | deployments | status: {conditions: [{type: ReplicaFailure, status: 'True', reason: FailedCreate}]} | FailedCreate
         stoa.dev/v1 | Task | tasks | spec: {}, status: {state: Failed} | Failed
         example.com/v1 | Backup | backups | status: {conditions: [{type: Ready, status: 'False'}]} | NotReady";
