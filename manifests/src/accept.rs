@@ -17,7 +17,9 @@ pub use self::gang::GangMember;
 #[doc(hidden)]
 pub use self::review::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
 #[doc(hidden)]
-pub use self::scores::{AgentScore, CostStep, PlacementScores, ScoredTask};
+pub use self::scores::{
+    AgentScore, CostStep, FreeCapacity, PlacementScores, PoolHeadroom, ScoredTask,
+};
 #[doc(hidden)]
 pub use self::wait_reasons::WaitReasons;
 use crate::dependency::{WorkKind, applies_to_next_run, first_unmet};

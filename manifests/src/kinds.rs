@@ -83,13 +83,14 @@ pub use offer::{Conversion, OfferStatus, OfferedReservation, OfferedVolume};
 pub use pool::{
     Preemption, QueuePolicy, Quota, ResourcePool, ResourcePoolSpec, ResourcePoolStatus, Strategy,
 };
-pub use reservation::{AgentSelector, PlannedAgent};
+pub use reservation::{AgentSelector, PlannedAgent, ReservationAffinity};
 pub use reservation::{Reservation, ReservationSpec, ReservationStatus};
 pub use revocation::{Revocation, RevocationSpec};
 pub use run_time::{DEFAULT_GRACE, RunTerms, RunTime};
 pub use task::{
-    DebugContainer, Eviction, KillPolicy, PodGang, PodSettings, Process, RestartPolicy, Retry,
-    RunSummary, Task, TaskSpec, TaskStatus, Unreachable, Uri,
+    AgentChoice, ChoiceRequest, DebugContainer, Eviction, KillPolicy, PREEMPTION_COST_ANNOTATION,
+    PodGang, PodSettings, Process, RestartPolicy, Retry, RunSummary, Task, TaskSpec, TaskStatus,
+    Unreachable, Uri,
 };
 pub use throttle::{Throttle, ThrottleSpec};
 pub use volume::{

@@ -19,6 +19,45 @@ use crate::resources::ResourceList;
 /// With the name of a Framework after it, the name of the Lease that its scheduler may hold.
 pub const SCHEDULER_LEASE_PREFIX: &str = "scheduler-";
 
+/// The annotation of that Lease which says why its holder has released it: a [`ReleaseReason`], a space, and
+/// the `renewTime` of the release. It has no meaning once the Lease has another `renewTime`.
+pub const RELEASE_ANNOTATION: &str = "stoa.dev/released";
+
+/// Why a scheduler has released its Lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReleaseReason {
+    /// It has done its work.
+    Finished,
+    /// It was asked to stop, as in an upgrade.
+    Stopped,
+    /// It has raised an error, or hangs.
+    Failed,
+}
+
+impl ReleaseReason {
+    /// Returns the value of [`RELEASE_ANNOTATION`] for a release that writes this `renewTime`.
+    #[must_use]
+    pub fn annotation(self, renewed: &MicroTime) -> String {
+        format!("{self:?} {:.6}", renewed.0)
+    }
+
+    /// Returns the reason in the annotation, if that was written with this `renewTime`.
+    #[must_use]
+    pub fn parse(annotation: &str, renewed: &MicroTime) -> Option<Self> {
+        let (name, time) = annotation.split_once(' ')?;
+        let written: jiff::Timestamp = time.parse().ok()?;
+        if written.as_microsecond() != renewed.0.as_microsecond() {
+            return None;
+        }
+        match name {
+            "Finished" => Some(Self::Finished),
+            "Stopped" => Some(Self::Stopped),
+            "Failed" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+
 /// A built-in or external scheduler whose tasks are charged to a pool.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
@@ -110,6 +149,10 @@ pub struct Demand {
     /// No offers are made while true (Mesos: SUPPRESS).
     #[serde(default)]
     pub suppressed: bool,
+    /// If true, the framework's pending tasks wait for capacity even while it is `suppressed`, because its
+    /// scheduler chooses their agents. It then gets an offer only for a task that has to compete for capacity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub chooses_agents: bool,
     /// For a framework with several pools: the pools for which no offers are made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suppressed_pools: Vec<String>,

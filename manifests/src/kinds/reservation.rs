@@ -51,6 +51,11 @@ pub struct ReservationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub framework: Option<String>,
+    /// The only task that may use the resources, in the reservation's namespace, in all of its runs. If
+    /// unset, every task may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub task: Option<String>,
     /// The number of agents to reserve on. Default 1.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 10_000))]
@@ -97,6 +102,20 @@ impl Reservation {
 
 fn one() -> u32 {
     1
+}
+
+/// Which Reservations a task may use. A name is that of a Reservation in the task's namespace, or
+/// `namespace/name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReservationAffinity {
+    /// The task runs only in this Reservation, and waits for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1))]
+    pub only: Option<String>,
+    /// The Reservations that the task does not use. `*` stands for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub except: Vec<String>,
 }
 
 /// Selects agents by attribute.

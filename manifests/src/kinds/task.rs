@@ -1,5 +1,6 @@
 //! `Task`: a command or a set of containers to run on one agent.
 
+mod choice;
 mod pod;
 mod status;
 
@@ -13,15 +14,21 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::choice::{AgentChoice, ChoiceRequest};
 pub use self::pod::{DebugContainer, PodGang, PodSettings};
 pub use self::status::{Eviction, Process, RunSummary, TaskStatus};
 use super::constraint::Constraint;
 use super::container::{Network, Security, Volume};
 use super::kubernetes;
 use super::mesos::MesosTask;
+use super::reservation::ReservationAffinity;
 use crate::dependency::After;
 use crate::duration::Span;
 use crate::resources::ResourceList;
+
+/// The annotation of a Task or Pod that says how much its preemption would cost its framework: an integer,
+/// by default 0. Of a framework's tasks with equal priority, the one with the lowest is preempted first.
+pub const PREEMPTION_COST_ANNOTATION: &str = "stoa.dev/preemption-cost";
 
 /// A command or a set of containers to run on one agent, once or until it succeeds.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -220,6 +227,9 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Toleration>")]
     pub tolerations: Vec<Toleration>,
+    /// Which Reservations the task may use. If unset, any that serves it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reservation_affinity: Option<Box<ReservationAffinity>>,
     /// Whether the task restarts when the command exits. Default Never.
     #[serde(default)]
     pub restart_policy: RestartPolicy,

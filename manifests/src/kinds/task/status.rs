@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::AgentChoice;
 use crate::condition::Condition;
 use crate::dependency::After;
 use crate::duration::Span;
@@ -72,6 +73,9 @@ pub struct TaskStatus {
     /// The earliest time at which the next run may start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before: Option<Time>,
+    /// While the task is pending: the agent that its external scheduler has chosen, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choice: Option<AgentChoice>,
     /// Why the task is pending, as computed by the scheduler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Explanation>,
