@@ -58,7 +58,6 @@ use manifests::duration::Span;
 use self::accounts::Accounts;
 use self::agents::AgentAvailability;
 use self::contention::AgentContention;
-use self::externals::ExternalFrameworks;
 use self::forecast::ForecastRecord;
 use self::holds::SoftHolds;
 use self::offers::{OfferContext, OfferTracker};
@@ -75,6 +74,7 @@ use crate::soft_holds::StarvationHolds;
 use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 
+pub(crate) use externals::ExternalFrameworks;
 pub(crate) use forecast::{PlannedStart, StartForecast};
 pub(crate) use launch_check::{CheckedLaunch, LaunchChecker, LaunchObstacle};
 pub(crate) use offers::DeclineFilters;
@@ -107,6 +107,7 @@ pub(crate) struct AllocatorParts<'a> {
     pub demands: &'a mut Demands,
     pub offers: &'a mut OfferIndex,
     pub filters: &'a DeclineFilters,
+    pub externals: &'a ExternalFrameworks,
     pub pending_bindings: &'a PendingBindings,
 }
 
@@ -319,6 +320,7 @@ impl Allocator {
             demands: &mut self.demands,
             offers,
             filters,
+            externals: &self.externals,
             pending_bindings: &self.pending_bindings,
         }
     }

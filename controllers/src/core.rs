@@ -292,6 +292,7 @@ impl ControllerCore {
                 shares: parts.shares,
                 offers: parts.offers,
                 filters: parts.filters,
+                externals: parts.externals,
                 demands: parts.demands,
                 pending_bindings: parts.pending_bindings,
                 queue: &self.queue,

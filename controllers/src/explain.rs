@@ -18,15 +18,18 @@ mod obstacle_text;
 mod offered;
 mod quota;
 mod reasons;
+mod reservations;
 mod revocable;
 
 mod summary;
 mod volumes;
+mod withheld;
 
 pub(crate) use expected_starts::ExpectedStarts;
 pub(crate) use explainer::Explainer;
 pub(crate) use obstacle_text::describe_obstacle;
 pub(crate) use offered::offered_condition;
+pub(crate) use withheld::update_withheld_condition;
 
 #[cfg(test)]
 mod tests;

@@ -31,7 +31,7 @@ pub(crate) use amount::{sum_scalars, with_cpus};
 pub(crate) use dependant::{CachedJob, Dependant, NextRunCause};
 pub use framework::CachedFramework;
 pub(crate) use framework::{DeclaredTasks, OfferRequirements};
-pub(crate) use from::TaskListParser;
+pub(crate) use from::{TaskListParser, reserved_parts};
 pub(crate) use interned_map::InternedMap;
 pub(crate) use key::CacheKey;
 pub use key::{ObjectKey, ObjectName};

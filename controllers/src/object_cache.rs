@@ -17,6 +17,8 @@ mod assumed_evictions;
 
 mod nested_reservations;
 
+mod task_reservations;
+
 mod pool_access;
 
 mod pool_terms;
@@ -74,6 +76,7 @@ impl ObjectCache {
     ) -> Vec<CacheChange> {
         self.resolve_claims(&mut changes);
         self.mark_service_backends(&mut changes);
+        self.mark_reservation_owners(&mut changes);
         self.block_dependant_members(&mut changes);
         self.update_shape_labels(&mut changes);
         for change in &changes {
@@ -83,9 +86,6 @@ impl ObjectCache {
                 self.failures.observe(delta, now);
             }
             self.index.observe_topology(change);
-            if let CacheChange::Reservation(delta) = change {
-                self.index.observe_reservation(delta);
-            }
             if let CacheChange::Namespace(delta) = change {
                 self.confinements.observe(delta);
             }

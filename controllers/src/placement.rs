@@ -34,7 +34,7 @@ pub(crate) use topology::{GangTopology, TopologyDomain};
 
 use crate::ledger::{AgentAccount, ResourceSource};
 use crate::model::{
-    CachedAgent, CachedFramework, CachedPool, ObjectName, ReservationHold, TaskShape,
+    CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ReservationHold, TaskShape,
 };
 use crate::object_cache::{AgentFailures, ObjectCache};
 use crate::select::{is_critical_daemon, stays_during_drain};
@@ -113,9 +113,24 @@ impl<'a> PlacementRequest<'a> {
 
     /// Whether the request may take the held resources. The holds of nominations have an empty pool name.
     #[must_use]
-    pub(crate) fn may_use_hold(&self, held: &ReservationHold) -> bool {
-        !self.framework.is_some_and(CachedFramework::is_reservation)
-            && (self.owns_hold(held) || !held.pool.is_empty() && self.is_critical_daemon())
+    pub(crate) fn may_use_hold(&self, key: &ObjectKey, held: &ReservationHold) -> bool {
+        if self.framework.is_some_and(CachedFramework::is_reservation) {
+            return false;
+        }
+        self.owns_hold(held) && self.may_use_reservation(key, held.task.as_ref())
+            || !held.pool.is_empty() && self.is_critical_daemon()
+    }
+
+    /// See [`TaskShape::may_use_reservation`].
+    fn may_use_reservation(&self, key: &ObjectKey, kept_for: Option<&ObjectKey>) -> bool {
+        let mut shapes = self.shapes.iter();
+        shapes.all(|shape| shape.may_use_reservation(key, kept_for))
+    }
+
+    /// Returns the only Reservation in which the request may be placed, if a task names one.
+    fn required_reservation(&self) -> Option<ObjectKey> {
+        let mut shapes = self.shapes.iter();
+        shapes.find_map(|shape| shape.required_reservation())
     }
 
     fn owns_hold(&self, held: &ReservationHold) -> bool {
@@ -290,6 +305,7 @@ pub(crate) fn check_suitability(
     }
     let claims = request.shapes.iter().flat_map(|shape| shape.claims());
     claims::check(claims, agent, account)?;
+    source::check_required(account, request)?;
     check_agent_properties(agent, request)?;
     borrowed::check(agent, request)?;
     if !request.ports.fixed.is_empty() || !request.resources.ports().is_empty() {

@@ -347,6 +347,14 @@ fn classify(cache: &ObjectCache, task: &CachedTask, order: QueueOrder) -> TaskCl
             Some(_) | None => TaskClass::Gang(gang.clone()),
         };
     }
+    // The garbage collector is about to delete the members of a deleted group, and those of a new one may
+    // be seen before it. Alone, one might fit where the gang does not, and evict others for nothing. So
+    // they wait in a class that has no group, and therefore no unit.
+    if let Some(uid) = task.group_uid()
+        && cache.group_of(task).is_none_or(|group| group.meta.deleting)
+    {
+        return TaskClass::Gang(task.key.sibling(&format!("gang/missing/{uid}")));
+    }
     match cache.group_of(task) {
         Some(group) if !group.has_started() || is_evicted_group(cache, &group.key) => {
             TaskClass::Gang(group.key.clone())
@@ -405,6 +413,7 @@ fn same_class_and_rank(old: &CachedTask, new: &CachedTask) -> bool {
         && old.run_duration() == new.run_duration()
         && old.is_service == new.is_service
         && old.group == new.group
+        && old.group_uid() == new.group_uid()
         && old.gang_size() == new.gang_size()
         && old.attempt == new.attempt
         && old.not_before == new.not_before

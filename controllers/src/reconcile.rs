@@ -67,7 +67,7 @@ use serde_json::json;
 
 pub(crate) use work_queue::WorkQueue;
 
-use crate::allocator::{DeclineFilters, PendingBindings};
+use crate::allocator::{DeclineFilters, ExternalFrameworks, PendingBindings};
 use crate::demand::Demands;
 use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
@@ -149,6 +149,8 @@ pub(crate) struct ReconcileContext<'a> {
     pub offers: &'a OfferIndex,
     /// Active decline filters.
     pub filters: &'a DeclineFilters,
+    /// What is withheld from external frameworks.
+    pub externals: &'a ExternalFrameworks,
     /// What external frameworks and reservations wait for.
     pub demands: &'a Demands,
     /// Bindings that the cache does not show yet.

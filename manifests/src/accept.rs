@@ -293,6 +293,41 @@ pub fn check_offer(
     check_agent(&agent, offer.maintenance.as_slice(), task, [&[], &[]], now)
 }
 
+/// Checks that the task of this namespace and name may take the offer's resources.
+///
+/// # Errors
+/// `CapacityHeld` if they are kept for another task, and `AgentUnsuitable` for its `reservationAffinity`.
+#[doc(hidden)]
+pub fn check_reservation(
+    offer: &OfferSpec,
+    (namespace, name): (&str, &str),
+    task: &TaskSpec,
+) -> Result<(), AcceptRefusal> {
+    if let Some(owner) = offer.reserved_for.as_ref().filter(|owner| *owner != name) {
+        let text = format!("the offer's reservation is kept for task {owner}");
+        return Err(RefusalCause::CapacityHeld.because(text));
+    }
+    let Some(affinity) = &task.reservation_affinity else {
+        return Ok(());
+    };
+
+    let source = offer.reservation.as_deref();
+    let is_allowed = match source.and_then(|key| key.split_once('/')) {
+        Some(reservation) => affinity.allows(namespace, reservation),
+        None => affinity.only.is_none(),
+    };
+    if is_allowed {
+        return Ok(());
+    }
+    let text = match &affinity.only {
+        Some(only) => format!("task {name} runs only in reservation {only}"),
+        None => format!("task {name} refuses the offer's reservation"),
+    };
+    Err(RefusalCause::AgentUnsuitable
+        .because(text)
+        .at("spec.reservationAffinity"))
+}
+
 /// Checks that a Pod's task gets an offer of the pool in its [`POOL_ANNOTATION`], if it has one.
 ///
 /// # Errors

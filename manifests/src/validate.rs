@@ -16,6 +16,8 @@ mod dependencies;
 
 mod pool;
 
+mod reservation;
+
 mod resource_lists;
 
 mod revocation;
@@ -302,40 +304,7 @@ impl SemanticValidator {
             }
             self.task(&member.field("spec"));
         }
-    }
-
-    fn reservation(&mut self, spec: &ValueAtPath<'_>) {
-        self.pool_name(&spec.field("pool"));
-        let resources = spec.field("resources");
-        if self
-            .resources(&resources)
-            .is_some_and(|held| held.is_zero())
-            && resources.value.is_object()
-        {
-            let reason = "the resources to reserve on each agent, e.g. {cpus: \"2\", mem: 4Gi}";
-            self.errors
-                .push(FieldError::required(resources.path, reason));
-        }
-        let drain = spec.field("drain");
-        if *drain.value == true && *spec.field("exclusive").value != true {
-            self.invalid(
-                &drain,
-                "only an exclusive reservation can drain other tasks: add exclusive: true",
-            );
-        }
-        let from = spec.field("from");
-        let parts = from.text().map(|text| text.split('/').count());
-        if from.text() == Some("") || parts.is_some_and(|parts| parts > 2) {
-            self.invalid(&from, "write NAME or NAMESPACE/NAME of a reservation");
-        }
-        let starts = spec.field("startsAt");
-        self.period(&starts, &spec.field("expiresAt"), "startsAt");
-        for other in [from, spec.field("mesos")] {
-            if !starts.value.is_null() && !other.value.is_null() {
-                let reason = "may not be set together with spec.startsAt";
-                self.errors.push(FieldError::forbidden(other.path, reason));
-            }
-        }
+        self.colocated_reservation_affinity(spec);
     }
 
     /// Checks that a period ends after its start, which is the field `start_name`.

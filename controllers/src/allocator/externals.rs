@@ -64,7 +64,7 @@ impl OfferRecipient {
 
 /// The frameworks with an external scheduler, and which agents each has already been checked against.
 #[derive(Debug, Default)]
-pub(super) struct ExternalFrameworks {
+pub(crate) struct ExternalFrameworks {
     frameworks: BTreeSet<ObjectKey>,
     /// Those that opted in to shared offers.
     sharers: BTreeSet<ObjectKey>,

@@ -20,7 +20,7 @@ use super::externals::ExternalFrameworks;
 use super::offers::{AssumedLaunch, OfferTracker};
 use super::pending_bindings::PendingBindings;
 use crate::ledger::AgentAccount;
-use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey};
+use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey, ReservedParts};
 use crate::object_cache::{ObjectCache, meets_price};
 use crate::placement::{
     ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, PlacementRequest, check_fit,
@@ -47,6 +47,8 @@ pub(crate) struct CheckedLaunch {
     freed_for_priority: Option<i32>,
     /// Each task, and the ports that it would be charged.
     pub tasks: Vec<(Arc<CachedTask>, Ranges)>,
+    /// What reservations would provide, by the index of the task.
+    pub claimed: BTreeMap<usize, ReservedParts>,
 }
 
 /// Why a task of an accept is refused.
@@ -108,7 +110,7 @@ impl CheckedLaunch {
         let other_ports = others.fold(Ranges::default(), |all, offer| {
             all.union(offer.charged.ports())
         });
-        Ok(Self {
+        let mut launch = Self {
             agent: Arc::clone(agent),
             pool: Arc::clone(pool),
             needed_at: held.clone().map(|(_, at)| *at).min(),
@@ -120,9 +122,15 @@ impl CheckedLaunch {
                 held: held.fold(Resources::default(), |sum, (part, _)| {
                     sum.saturating_add(part)
                 }),
+                ..OfferedCapacity::default()
             },
             tasks: Vec::new(),
-        })
+            claimed: BTreeMap::new(),
+        };
+        for offer in offers {
+            launch.capacity.add_reserved(offer.reserved_parts());
+        }
+        Ok(launch)
     }
 
     /// Returns the other offers whose ports the tasks of an allowed accept take.
@@ -297,7 +305,14 @@ impl<'a> LaunchChecker<'a> {
         let member = ColocatedRequest::new(vec![task], None).ok_or(LaunchObstacle::NotPending)?;
         let bypass = self.launch_bypass(launch, task);
         let mut request = member.placement(cache, &launch.pool, &bypass);
-        request.offered = Some(&launch.capacity);
+        let with_claims = launch
+            .claimed
+            .get(&position)
+            .map(|claimed| OfferedCapacity {
+                claimed: claimed.clone(),
+                ..launch.capacity.clone()
+            });
+        request.offered = Some(with_claims.as_ref().unwrap_or(&launch.capacity));
 
         // An agent that is borrowed from another cluster restricts gangs, because their members may
         // not reach each other. A group that stays on one agent has no such problem, so exempt it.
@@ -392,6 +407,9 @@ impl<'a> LaunchChecker<'a> {
             .left
             .saturating_sub(&task.shape.resources)
             .saturating_sub(&ports);
+        if let Some(claimed) = launch.claimed.get(&position) {
+            capacity.take_reserved(claimed);
+        }
         // `check_task` lets no lower priority pass while this is set. So a task of the awaited
         // priority has now passed, and any task may use the rest.
         launch.freed_for_priority = None;

@@ -35,7 +35,11 @@ impl Allocator {
         let first_charge = self.accounts.observe_task(delta);
 
         let (offers, mut context) = self.offers_with_context(cache);
-        Vec::from_iter(offers.observe_task(&mut context, delta, first_charge))
+        let mut writes = Vec::from_iter(offers.observe_task(&mut context, delta, first_charge));
+
+        let outdated = reservations::observe_owner(&mut self.accounts, &self.offers, cache, delta);
+        writes.extend(self.rescind_all(outdated));
+        writes
     }
 
     /// Handles a change of an offer.

@@ -10,7 +10,7 @@ use manifests::resources::Resources;
 use super::accounts::Accounts;
 use super::offers::OfferTracker;
 use crate::ledger::{Booking, is_within};
-use crate::model::{CachedReservation, ObjectKey, ObjectName, ReservationHold};
+use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectName, ReservationHold};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::preempt::is_nomination;
 use crate::time::UnixMillis;
@@ -52,7 +52,9 @@ pub(super) fn observe_reservation(
     accounts.mark_freed();
 
     let versions = delta.new.as_ref().zip(delta.old.as_ref());
-    let shrank = versions.is_some_and(|(new, old)| !new.resources.contains(&old.resources));
+    let is_narrowed = versions.is_some_and(|(new, old)| {
+        !new.resources.contains(&old.resources) || (&new.task, new.lends) != (&old.task, old.lends)
+    });
     let exclusive = delta
         .new
         .as_ref()
@@ -68,15 +70,15 @@ pub(super) fn observe_reservation(
         }
     }
 
-    // An offer from this reservation is wrong once that shrinks or leaves the agent. Any other
-    // offer is wrong if the agent now belongs exclusively to another pool.
+    // An offer from this reservation is wrong once that shrinks, changes its task or leaves the agent.
+    // Any other offer is wrong if the agent now belongs exclusively to another pool.
     let touched = before.union(&after);
     let unwanted = touched
         .flat_map(|agent| offers.on_agent(agent))
         .filter(|offer| {
             let here = after.contains(&offer.target.agent);
             if offer.target.source.as_ref() == Some(&key) || offer.reserved.contains_key(&key) {
-                return shrank || !here;
+                return is_narrowed || !here;
             }
             here && exclusive.is_some_and(|reservation| !is_within(&offer.pool, &reservation.pool))
         });
@@ -90,6 +92,47 @@ pub(super) fn observe_reservation(
     // offers may now exceed that.
     if !after.is_subset(&before) {
         outdated.extend(offers_beyond_limits(accounts, offers));
+    }
+    outdated
+}
+
+/// Updates the holds of a task's reservations when it begins or ends to wait for a run. Returns the offers to
+/// rescind: whom they are for, or who should get them, has changed.
+pub(super) fn observe_owner(
+    accounts: &mut Accounts,
+    offers: &OfferTracker,
+    cache: &ObjectCache,
+    delta: &ObjectDelta<CachedTask>,
+) -> Vec<ObjectKey> {
+    let [old, new] = [&delta.old, &delta.new].map(|version| {
+        let task = version.as_deref()?;
+        Some((task.awaits_run(), task.is_active(), task.shape.id))
+    });
+    if old == new {
+        return Vec::new();
+    }
+
+    let mut outdated = Vec::new();
+    for reservation in cache.reservations_of(&delta.latest().key) {
+        let key = &reservation.key;
+        for agent in reservation.status.agents.iter().map(ObjectName::from) {
+            let held = cache.hold_on(reservation, &agent);
+            let known = accounts.ledger.account(&agent).holds().get(key);
+            let is_kept_alike = known.is_some_and(|known| known.task == held.task);
+            let unwanted = offers.on_agent(&agent).filter(|offer| {
+                let framework = cache.frameworks.get(&offer.target.framework);
+                let is_wanted =
+                    framework.is_some_and(|to| cache.may_offer_hold((key, &held), to, &offer.pool));
+                // The accept that has launched the task may not have been observed yet.
+                offer.reserved_parts().contains_key(key)
+                    && !offer.is_reviewed
+                    && !(is_kept_alike && is_wanted)
+            });
+            outdated.extend(unwanted.map(|offer| offer.key.clone()));
+            accounts.ledger.set_hold(&agent, key, Some(held));
+            accounts.ledger.mark_changed(&agent);
+            accounts.mark_freed();
+        }
     }
     outdated
 }
@@ -185,6 +228,7 @@ pub(super) fn update_static_reservations(
         stale.remove(&key);
         let held = ReservationHold {
             framework: None,
+            task: None,
             pool: pool.clone(),
             resources,
             exclusive: false,

@@ -8,7 +8,7 @@ use manifests::accept::{
 use super::ControllerCore;
 use crate::allocator::{CheckedLaunch, LaunchChecker, LaunchObstacle};
 use crate::explain::describe_obstacle;
-use crate::model::{CachedAgent, ObjectKey};
+use crate::model::{CachedAgent, ObjectKey, reserved_parts};
 use crate::placement::PlacementObstacle;
 use crate::time::UnixMillis;
 
@@ -97,6 +97,10 @@ impl ControllerCore {
                     return Err(LaunchVerdict::Unavailable);
                 }
                 let ports = reviewed.ports.and_then(|text| text.parse().ok());
+                if !reviewed.reserved.is_empty() {
+                    let claimed = reserved_parts(reviewed.reserved.iter());
+                    checked.claimed.insert(checked.tasks.len(), claimed);
+                }
                 checked.tasks.push((task, ports.unwrap_or_default()));
             }
             all.push(checked);

@@ -122,7 +122,8 @@ fn largest_agent(
                     .reservations
                     .get(*key)
                     .is_some_and(|reservation| reservation.expires_at.is_some());
-                !held.pool.is_empty() && !is_within(&pool.name, &held.pool) && !expires
+                let is_barred = !is_within(&pool.name, &held.pool) || held.task.is_some();
+                !held.pool.is_empty() && is_barred && !expires
             });
             let staying = view.cache.tasks_on(name).filter(|task| {
                 task.reservation.is_none()

@@ -43,8 +43,10 @@ pub(crate) struct OfferHistory {
     pub(super) running: u32,
     /// The number of its tasks that wait for a parent.
     pub(super) dependants: u32,
-    /// Whether it has revived offers since it last launched a task.
-    pub(super) is_revived: bool,
+    /// Whether it has revived offers since it last launched or withdrew a task.
+    is_revived: bool,
+    /// Whether a pending task of it was killed or deleted. It shows its demand by such tasks.
+    has_withdrawn: bool,
     /// How many of the tasks in `demand.requested` it has yet to launch.
     pub(super) requested_left: u32,
     /// Whether its last demand was stated, and not inferred.
@@ -174,6 +176,11 @@ impl OfferHistory {
         if was != is || is_pending && !was_pending {
             self.end_pauses();
         }
+        // Its work is gone. A guess in its place would evict tasks for an offer that nobody uses.
+        if was_pending && !is_pending && !is && task.mesos.is_none() {
+            self.has_withdrawn = true;
+            self.is_revived = false;
+        }
         if is && !was {
             self.is_revived = false;
             self.requested_left = self.requested_left.saturating_sub(1);
@@ -195,6 +202,11 @@ impl OfferHistory {
     /// Whether the framework has launched a task, as far as this leader knows.
     pub(super) fn has_launched(&self) -> bool {
         self.last_launch.is_some()
+    }
+
+    /// Whether it may want something that none of its tasks has shown.
+    pub(super) fn may_guess(&self) -> bool {
+        self.is_revived || !self.has_launched() && !self.has_withdrawn
     }
 
     /// Whether the task that it launched last was revocable.

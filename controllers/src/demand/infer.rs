@@ -203,7 +203,7 @@ impl Inference<'_> {
         nominated: usize,
         last: Option<DemandSource>,
     ) -> Option<Found> {
-        let may_guess = !self.history.has_launched() || self.history.is_revived;
+        let may_guess = self.history.may_guess();
         let mut sources = [
             DemandSource::Launched,
             DemandSource::Share,

@@ -109,6 +109,8 @@ impl ClosestAgent {
             | Obstacle::CsiVolumeLimit(..)
             | Obstacle::MaxRunning(_)
             | Obstacle::Reserved(..)
+            | Obstacle::RefusedReservation
+            | Obstacle::ReservationFull(_)
             | Obstacle::Held(_)
             | Obstacle::Booked(..)
             | Obstacle::Insufficient => AgentRemedy::Capacity,
@@ -125,6 +127,7 @@ impl ClosestAgent {
             Obstacle::GroupElsewhere
             | Obstacle::Infeasible(_)
             | Obstacle::MissingVolume(_)
+            | Obstacle::OutsideReservation(_)
             | Obstacle::UnreachableClaim(_)
             | Obstacle::MissingCsiDriver(_)
             | Obstacle::NodePort(_)
@@ -138,7 +141,7 @@ impl ClosestAgent {
             let usable = account
                 .holds()
                 .iter()
-                .filter(|(_, held)| request.may_use_hold(held));
+                .filter(|(key, held)| request.may_use_hold(key, held));
             usable.fold(account.free(&None).into_owned(), |most, (key, _)| {
                 Resources::max(&most, &account.free(&Some(key.clone())))
             })

@@ -46,10 +46,12 @@ pub(crate) fn describe_obstacle(
         | PlacementObstacle::NotOffered(_)
         | PlacementObstacle::Borrowed(_)
         | PlacementObstacle::NodePort(_)
+        | PlacementObstacle::OutsideReservation(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),
-        PlacementObstacle::NoAddress(_) | PlacementObstacle::CsiVolumeLimit(..) => {
-            (Cause::Insufficient, text_of())
-        }
+        PlacementObstacle::RefusedReservation => (Cause::Reserved, text_of()),
+        PlacementObstacle::ReservationFull(_)
+        | PlacementObstacle::NoAddress(_)
+        | PlacementObstacle::CsiVolumeLimit(..) => (Cause::Insufficient, text_of()),
         PlacementObstacle::PortTaken(ports) => (
             Cause::Insufficient,
             format!("already has port {ports} in use"),
@@ -150,11 +152,16 @@ fn describe_hold(
     } else if hold.namespace.is_empty() {
         format!("has a static reservation for {pool}")
     } else if *hold.namespace == *namespace {
-        let framework = cache
-            .reservations
-            .get(hold)
-            .and_then(|reservation| reservation.framework.as_ref());
-        let user = framework.map_or(pool, |framework| format!("framework {}", framework.name));
+        let user = cache.reservations.get(hold).and_then(|reservation| {
+            if let Some(task) = cache.kept_for(reservation) {
+                return Some(format!("task {}", task.name));
+            }
+            Some(format!(
+                "framework {}",
+                reservation.framework.as_ref()?.name
+            ))
+        });
+        let user = user.unwrap_or(pool);
         format!("reservation {hold} holds resources for {user}")
     } else {
         "a reservation of another namespace holds resources for another pool".to_owned()

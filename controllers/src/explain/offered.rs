@@ -169,7 +169,11 @@ fn all_declined(
         }
         any = true;
     }
-    let text = "it has declined all free resources; they are offered again when its filters expire \
-         (`refuseSeconds`) or when it revives offers (`spec.demand.revived`)";
-    any.then(|| ("Declined", text.to_owned()))
+    let cause = filters.describe_backoff(&framework.key).unwrap_or_else(|| {
+        "it has declined all free resources; they are offered again when its filters expire \
+         (`refuseSeconds`)"
+            .to_owned()
+    });
+    let text = format!("{cause} or when it revives offers (`spec.demand.revived`)");
+    any.then_some(("Declined", text))
 }

@@ -13,6 +13,7 @@ use super::obstacle_text::describe_guarantee;
 use super::quota::{
     exceeds_cluster, exceeds_limit, exceeds_unguaranteed, explain_limit, guarantees_may_block,
 };
+use super::reservations::explain_reservation;
 use super::summary::{never, single_cause, summarise};
 use super::volumes::{explain_volumes, volume_notes};
 use crate::model::{CachedFramework, ObjectKey};
@@ -143,8 +144,10 @@ pub(super) fn precheck(
         let text = format!("its resource request is invalid: {error}");
         return Precheck::explained(single_cause(Cause::TooLarge, text, None));
     }
-    let mut tasks = unit.tasks.iter();
-    if let Some(explanation) = tasks.find_map(|task| explain_volumes(cache, &task.shape)) {
+    let missing = unit.tasks.iter().find_map(|task| {
+        explain_volumes(cache, &task.shape).or_else(|| explain_reservation(cache, cached, task))
+    });
+    if let Some(explanation) = missing {
         return Precheck::explained(explanation);
     }
     match super::external::explain_scheduler(cached, queue.demand(framework, class)) {

@@ -3,9 +3,10 @@
 use manifests::explain::{Cause, Explanation};
 use manifests::feasibility::tolerates_cordon;
 use manifests::kinds::AgentPhase;
+use manifests::resources::{DISK, Milli};
 use manifests::storage::VOLUME_NAMESPACE;
 
-use super::summary::single_cause;
+use super::summary::{never, single_cause};
 use crate::model::{ClaimLocation, ObjectKey, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::queue::SchedulingUnit;
@@ -20,12 +21,49 @@ pub(super) fn explain_volumes(cache: &ObjectCache, shape: &TaskShape) -> Option<
                 _ => format!("that claim; see `stoa why pvc/{name}`"),
             },
         ),
-        None => mounted_volumes(shape).find_map(|(subject, key)| {
-            let (problem, waits_for) = volume_problem(cache, shape, key)?;
-            Some((format!("{subject} {problem}"), waits_for))
-        })?,
+        None => {
+            let mut mounted = mounted_volumes(shape);
+            return mounted.find_map(|(subject, key)| {
+                let Some((problem, waits_for)) = volume_problem(cache, shape, key) else {
+                    return explain_unallocated(cache, &subject, key);
+                };
+                let text = format!("{subject} {problem}");
+                Some(single_cause(Cause::Volume, text, Some(waits_for)))
+            });
+        }
     };
     Some(single_cause(Cause::Volume, text, Some(waits_for)))
+}
+
+/// Explains a Volume that has no disk space yet. Its agent does not count as having it until then, so
+/// a scan would find that the task can never start.
+fn explain_unallocated(cache: &ObjectCache, subject: &str, key: &ObjectKey) -> Option<Explanation> {
+    let volume = cache.volumes.get(key)?;
+    let volume = &volume.object;
+    if volume.spec.csi.is_some() || volume.allocated_size().is_some() {
+        return None;
+    }
+
+    let agent = &volume.spec.agent;
+    let size = volume.requested_size();
+    let total = cache.agents.get(agent.as_str())?.allocatable.get(DISK);
+    if size > total {
+        let [size, total] = [size, total].map(Milli::bytes_text);
+        let text =
+            format!("{subject} needs {size} of disk, and agent {agent} has {total} in total");
+        let remedy = "a smaller volume, or one on another agent".to_owned();
+        return Some(never(Cause::Volume, &text, remedy));
+    }
+
+    // The reason of a claim's Volume is not written for the readers of the task's namespace.
+    let remedy = if &*key.namespace == VOLUME_NAMESPACE {
+        "that disk space".to_owned()
+    } else {
+        format!("that disk space; see `stoa why volume/{}`", key.name)
+    };
+    let size = size.bytes_text();
+    let text = format!("{subject} waits for {size} of disk on agent {agent}");
+    Some(single_cause(Cause::Volume, text, Some(remedy)))
 }
 
 /// Says which agent a unit is tied to, and how much of its disk is for new volumes.

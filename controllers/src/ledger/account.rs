@@ -424,6 +424,7 @@ mod tests {
         ledger.set_capacity(&agent, resources("cpus=8;ports=[1-10]"));
         let held = ReservationHold {
             framework: None,
+            task: None,
             pool: "a".into(),
             resources: resources("cpus=3"),
             exclusive: false,

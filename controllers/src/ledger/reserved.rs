@@ -83,6 +83,11 @@ impl AgentAccount {
         self.holds().get(key).map(|held| &held.pool)
     }
 
+    /// Returns the only task that may use the resources of `source`, if there is one.
+    pub(crate) fn kept_for(&self, source: &ResourceSource) -> Option<&ObjectKey> {
+        self.holds().get(source.as_ref()?)?.task.as_ref()
+    }
+
     /// Returns the scalars of `amount` of which the reservation holds none. A task that uses the
     /// reservation takes those from the unreserved resources.
     #[must_use]

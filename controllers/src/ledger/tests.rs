@@ -34,6 +34,7 @@ fn totals_and_load_order_match_the_accounts() {
     assert_eq!(*ledger.free(), resources("cpus=9;mem=22Gi"));
     let held = ReservationHold {
         framework: None,
+        task: None,
         pool: "p".into(),
         resources: resources("cpus=2"),
         exclusive: false,

@@ -140,7 +140,7 @@ impl Cacheable for CachedPool {
     }
 }
 
-fn reserved_parts<'a>(
+pub(crate) fn reserved_parts<'a>(
     parts: impl Iterator<Item = (&'a String, &'a ResourceList)>,
 ) -> ReservedParts {
     let parts =
@@ -177,6 +177,8 @@ impl Cacheable for CachedReservation {
             meta: meta(&kind.metadata),
             pool: kind.spec.pool.as_str().into(),
             framework: (kind.spec.framework).map(|name| key(&kind.metadata).sibling(&name)),
+            task: (kind.spec.task).map(|name| key(&kind.metadata).sibling(&name)),
+            lends: kind.spec.lend,
             count: usize::try_from(kind.spec.count).unwrap_or(usize::MAX),
             exclusive: kind.spec.exclusive,
             drain: kind.spec.drain,

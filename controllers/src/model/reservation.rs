@@ -19,6 +19,10 @@ pub struct CachedReservation {
     pub pool: ObjectName,
     /// The only framework that may use them, if it names one.
     pub framework: Option<ObjectKey>,
+    /// The task that it belongs to, if it names one.
+    pub task: Option<ObjectKey>,
+    /// Whether other tasks may use it while that task does not wait.
+    pub lends: bool,
     /// Number of agents on which to reserve resources.
     pub count: usize,
     /// Whether tasks of other pools are kept off the reservation's agents.
@@ -114,6 +118,8 @@ pub struct ReservationHold {
     pub pool: ObjectName,
     /// The only framework of the pool that may use them, if there is one.
     pub framework: Option<ObjectKey>,
+    /// The only task that may use them now, if there is one.
+    pub task: Option<ObjectKey>,
     /// The reserved resources.
     pub resources: Resources,
     /// Whether tasks of other pools are also kept off the agent's unreserved resources.
@@ -128,6 +134,7 @@ impl ReservationHold {
         Self {
             pool: "".into(),
             framework: None,
+            task: None,
             resources,
             exclusive: false,
             nominee_leaves_at: UnixMillis::EPOCH,

@@ -7,12 +7,12 @@ use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorTerm, PodAffinityTerm, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::kinds::{AbilitySet, Constraint};
+use manifests::kinds::{AbilitySet, Constraint, ReservationAffinity};
 use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::Resources;
 use manifests::selector::matches_labels;
 
-use super::{CachedTask, ObjectName};
+use super::{CachedTask, ObjectKey, ObjectName};
 
 /// Labels of a task.
 type ShapeLabels = BTreeMap<String, String>;
@@ -71,9 +71,14 @@ pub struct PlacementRules {
     /// How the task uses its static ports. Empty if it uses all for TCP on every address.
     pub host_sockets: Vec<HostSocket>,
     /// The Volumes that the task mounts.
-    pub volumes: Vec<super::ObjectKey>,
+    pub volumes: Vec<ObjectKey>,
     /// What the task's claims require now. The cache updates it when they change.
     pub claims: Vec<ClaimRule>,
+    /// The task's `reservationAffinity`, after the namespace to which its names refer.
+    pub reservation_affinity: Option<(ObjectName, ReservationAffinity)>,
+    /// The task's own key, if a Reservation belongs to it. It then shares its shape with no other task.
+    /// The cache sets it.
+    pub reservation_owner: Option<ObjectKey>,
 }
 
 /// What one claim requires of a task's agent.
@@ -95,14 +100,14 @@ pub struct CsiClaim {
     /// The driver's name.
     pub driver: ObjectName,
     /// The claim's namespace and name.
-    pub key: super::ObjectKey,
+    pub key: ObjectKey,
 }
 
 /// Where a claim can be mounted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClaimLocation {
     /// On the agent that has this Volume.
-    Volume(super::ObjectKey),
+    Volume(ObjectKey),
     /// On an agent that can reach one of these PersistentVolumes, of which the first is the best.
     OneOf(Vec<VolumeCandidate>),
     /// Nowhere yet. The text completes "the claim ...".
@@ -192,6 +197,33 @@ impl TaskShape {
     #[must_use]
     pub(crate) fn tolerations(&self) -> &[Toleration] {
         self.rules.as_ref().map_or(&[], |rules| &rules.tolerations)
+    }
+
+    /// Returns the task's key, if a Reservation belongs to it.
+    pub(crate) fn reservation_owner(&self) -> Option<&ObjectKey> {
+        self.rules.as_ref()?.reservation_owner.as_ref()
+    }
+
+    /// Returns the only Reservation in which the task runs, if it names one.
+    pub(crate) fn required_reservation(&self) -> Option<ObjectKey> {
+        let (namespace, affinity) = self.rules.as_ref()?.reservation_affinity.as_ref()?;
+        let (namespace, name) = affinity.required(namespace)?;
+        Some(ObjectKey::new(namespace, name))
+    }
+
+    /// Whether the task and a reservation accept each other. `kept_for` is the only task that may use
+    /// the reservation, if there is one. Pools and frameworks are not checked.
+    pub(crate) fn may_use_reservation(
+        &self,
+        key: &ObjectKey,
+        kept_for: Option<&ObjectKey>,
+    ) -> bool {
+        let rules = self.rules.as_deref();
+        let affinity = rules.and_then(|rules| rules.reservation_affinity.as_ref());
+        (kept_for.is_none() || kept_for == self.reservation_owner())
+            && affinity.is_none_or(|(namespace, affinity)| {
+                affinity.allows(namespace, (&key.namespace, &key.name))
+            })
     }
 
     /// Returns what the task's claims require.

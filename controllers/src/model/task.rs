@@ -263,6 +263,11 @@ impl CachedTask {
         (self.state.is_terminal() && last).then_some(self.state)
     }
 
+    /// Whether the task does not run now, and is going to: it is pending, or its run has ended and another follows.
+    pub(crate) fn awaits_run(&self) -> bool {
+        !self.is_active() && self.final_state().is_none() && !self.meta.deleting && !self.killed
+    }
+
     /// Returns the time at which the task started to wait: its creation, or the end of its backoff.
     #[must_use]
     pub(crate) fn wait_start(&self) -> UnixMillis {
@@ -280,6 +285,14 @@ impl CachedTask {
     pub(crate) fn is_evicting(&self) -> bool {
         let eviction = self.eviction.as_ref();
         eviction.is_some_and(|eviction| eviction.attempt == self.attempt)
+    }
+
+    /// Returns the uid of the TaskGroup that has created the task, whether or not that exists.
+    pub(crate) fn group_uid(&self) -> Option<&str> {
+        let group = self.group.as_ref()?;
+        let mut owners = self.meta.owners.iter();
+        let owner = owners.find(|owner| owner.kind == "TaskGroup" && owner.name == group.name)?;
+        Some(&owner.uid)
     }
 
     /// Returns the size of the gang of the task's Pod, if it has one.

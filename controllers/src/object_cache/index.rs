@@ -22,6 +22,8 @@ pub(super) struct CacheIndex {
     pub(super) claim_users: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) service_selectors: SelectorIndex<ObjectKey>,
     nested: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The reservations that belong to each task, which need not exist.
+    pub(super) task_reservations: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The tasks that are stopping promptly, and are still charged.
     stopping: BTreeSet<ObjectKey>,
     /// The tasks in held capacity that are not stopping, by the time at which they should have ended.
@@ -193,6 +195,13 @@ impl CacheIndex {
     pub(super) fn observe_reservation(&mut self, delta: &ObjectDelta<CachedReservation>) {
         if let Some(old) = &delta.old {
             unlink(&mut self.nested, old.parent.as_ref(), &old.key);
+            unlink(&mut self.task_reservations, old.task.as_ref(), &old.key);
+        }
+        if let Some(new) = &delta.new
+            && let Some(task) = &new.task
+        {
+            let own = self.task_reservations.entry(task.clone()).or_default();
+            own.insert(new.key.clone());
         }
         if let Some(new) = &delta.new
             && let Some(from) = &new.parent

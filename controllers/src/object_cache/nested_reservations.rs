@@ -29,6 +29,7 @@ impl ObjectCache {
         ReservationHold {
             pool: reservation.pool.clone(),
             framework: reservation.framework.clone(),
+            task: self.kept_for(reservation).cloned(),
             resources,
             exclusive: reservation.exclusive,
             nominee_leaves_at: UnixMillis::EPOCH,

@@ -29,6 +29,7 @@ impl ObjectCache {
         }
         task.intern(None, &mut self.shapes);
         let task = self.resolved(&task, claims).unwrap_or(task);
+        let task = self.marked_as_owner(&task).unwrap_or(task);
         let marked = self.borrows_agents().then(|| self.marked(&task));
         Arc::new(marked.flatten().unwrap_or(task))
     }

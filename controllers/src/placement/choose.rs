@@ -68,7 +68,7 @@ struct AgentSearch<'a> {
 }
 
 /// Returns the best agent and resource source for the request. Agents are compared by these
-/// criteria, in order: an unused reservation of the pool, lowest penalty, no GPUs (if the request
+/// criteria, in order: the task's own reservation, an unused one of the pool, lowest penalty, no GPUs (if the request
 /// needs none), not removable, lowest resulting load (highest under the `Pack` strategy, and among
 /// removable agents), name.
 ///
@@ -100,6 +100,9 @@ pub(crate) fn choose_without_offers(
     let has_topology_rules =
         shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
     let among = if has_topology_rules { None } else { among };
+    if let Some(own) = search.in_own_reservation(among) {
+        return Some(own);
+    }
     if let Some(named) = agents_by_name(request) {
         let open = |name: &&ObjectName| among.is_none_or(|among| among.contains(*name));
         named
@@ -195,6 +198,21 @@ impl<'a> AgentSearch<'a> {
             best_scored: 0,
             best: None,
         }
+    }
+
+    /// Returns the placement in a Reservation that belongs to the task, if it fits in one. No other task
+    /// could use that, so it goes before all scores.
+    fn in_own_reservation(&mut self, among: Option<&BTreeSet<ObjectName>>) -> Option<ScoredAgent> {
+        let cache = self.cache;
+        let task = self.request.shapes.first()?.reservation_owner()?;
+        cache.reservations_of(task).find_map(|reservation| {
+            let agent = ObjectName::from(reservation.status.agents.first()?.as_str());
+            if among.is_none_or(|among| among.contains(&agent)) {
+                self.consider(&agent);
+            }
+            let found = self.best.take();
+            found.filter(|found| found.source.as_ref() == Some(&reservation.key))
+        })
     }
 
     /// Visits agents in order of preference until no later one can be better.

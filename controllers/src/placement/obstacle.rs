@@ -24,6 +24,8 @@ pub enum PlacementObstacle {
     MissingVolume(ObjectName),
     /// The agent cannot reach the volume of this claim.
     UnreachableClaim(ObjectName),
+    /// The task runs only in this Reservation, which the agent or the offers do not have for it.
+    OutsideReservation(ObjectKey),
     /// The agent has no plugin of the CSI driver that a claim needs.
     MissingCsiDriver(String),
     /// The agent's attributes, features or taints do not suit the task.
@@ -43,8 +45,12 @@ pub enum PlacementObstacle {
     PortTaken(Ranges),
     /// These static ports are node ports of Services.
     NodePort(Ranges),
-    /// A reservation holds the resources for another pool.
+    /// A reservation holds the resources for another pool, framework or task.
     Reserved(ObjectKey, ObjectName),
+    /// The resources are in a reservation that the task refuses.
+    RefusedReservation,
+    /// The task runs only in this Reservation, which has too little free.
+    ReservationFull(ObjectKey),
     /// The free capacity is kept for a guarantee or a starved task.
     Held(SoftHoldOwner),
     /// The free capacity is planned for this reservation, which starts at this time.
@@ -88,11 +94,16 @@ impl PlacementObstacle {
                 (RefusalCause::ClaimUnavailable, "")
             }
             Self::Infeasible(unmet) => (unsuitable("", unmet).cause, "spec"),
+            Self::OutsideReservation(_) | Self::RefusedReservation => {
+                (RefusalCause::AgentUnsuitable, "spec.reservationAffinity")
+            }
             Self::Borrowed(_) => (RefusalCause::AgentUnsuitable, "spec"),
             Self::Maintenance(_) => (RefusalCause::AgentUnsuitable, "spec.expectedDuration"),
-            Self::TooLarge | Self::Insufficient | Self::PortTaken(_) | Self::NodePort(_) => {
-                (RefusalCause::InsufficientResources, "spec.resources")
-            }
+            Self::TooLarge
+            | Self::Insufficient
+            | Self::ReservationFull(_)
+            | Self::PortTaken(_)
+            | Self::NodePort(_) => (RefusalCause::InsufficientResources, "spec.resources"),
             Self::CsiVolumeLimit(..) => (RefusalCause::InsufficientResources, "spec.volumes"),
             Self::NoAddress(_) => (RefusalCause::InsufficientResources, "spec.network"),
             Self::TakesGuarantees | Self::Reserved(..) | Self::Held(_) | Self::Booked(..) => {
@@ -128,6 +139,15 @@ impl PlacementObstacle {
             Self::UnreachableClaim(name) => Some(format!(
                 "cannot reach the volume of the claim {name}; see `stoa why pvc/{name}`"
             )),
+            Self::OutsideReservation(key) => Some(format!(
+                "has nothing for it in reservation {key}, the only one that it uses"
+            )),
+            Self::ReservationFull(key) => Some(format!(
+                "has too little free in reservation {key}, the only one that it uses"
+            )),
+            Self::RefusedReservation => {
+                Some("has the capacity in a reservation that it refuses".to_owned())
+            }
             Self::MissingCsiDriver(driver) => Some(format!("has no CSI plugin {driver}")),
             Self::TakesGuarantees => Some(
                 "cannot be reserved while the guarantees of other pools need it, lent or not"

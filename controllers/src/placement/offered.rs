@@ -5,7 +5,7 @@ use manifests::resources::{Ranges, Resources};
 
 use super::{PlacementObstacle, PlacementRequest, source};
 use crate::ledger::AgentAccount;
-use crate::model::ObjectKey;
+use crate::model::{ObjectKey, ReservedParts, sum_scalars};
 
 /// What some offers have left.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +18,10 @@ pub(crate) struct OfferedCapacity {
     pub held: Resources,
     /// The ports of other offers that would be rescinded for a task that needs one.
     pub other_ports: Ranges,
+    /// The part of them that each reservation provides.
+    pub reserved: ReservedParts,
+    /// What the request takes from each reservation, if its accept has decided that.
+    pub claimed: ReservedParts,
 }
 
 impl OfferedCapacity {
@@ -50,9 +54,12 @@ impl OfferedCapacity {
         account: &AgentAccount,
         request: &PlacementRequest<'_>,
     ) -> Result<(), PlacementObstacle> {
+        self.check_required(account, request)?;
         if !request.fits(&self.left) && !request.fits(&self.usable(account)) {
             return Err(PlacementObstacle::Insufficient);
         }
+        self.check_reserved(account, request)?;
+
         let held_part = self.held_part(request.resources);
         if held_part.is_zero() {
             return Ok(());
@@ -66,5 +73,75 @@ impl OfferedCapacity {
             .free(&None)
             .saturating_add(&Resources::min(&self.held, &self.left));
         source::check_holds(account, &request, &None, &free)
+    }
+
+    /// Checks that a request which names its Reservation gets from it every kind of resource that it holds.
+    fn check_required(
+        &self,
+        account: &AgentAccount,
+        request: &PlacementRequest<'_>,
+    ) -> Result<(), PlacementObstacle> {
+        let Some(key) = request.required_reservation() else {
+            return Ok(());
+        };
+        let parts = if self.claimed.is_empty() {
+            &self.reserved
+        } else {
+            &self.claimed
+        };
+        let Some(part) = parts.get(&key) else {
+            return Err(PlacementObstacle::OutsideReservation(key));
+        };
+
+        let beyond = account.beyond_reservation(&key, request.resources);
+        if part.contains(&request.resources.without_ports().saturating_sub(&beyond)) {
+            Ok(())
+        } else {
+            Err(PlacementObstacle::ReservationFull(key))
+        }
+    }
+
+    /// Checks that the request claims no reservation that it may not use, and fits without those.
+    fn check_reserved(
+        &self,
+        account: &AgentAccount,
+        request: &PlacementRequest<'_>,
+    ) -> Result<(), PlacementObstacle> {
+        let is_barred = |key: &ObjectKey| {
+            let kept_for = account.holds().get(key).and_then(|held| held.task.as_ref());
+            !request.may_use_reservation(key, kept_for)
+        };
+        let refuse = |key| Err(source::barred(request, key, account.holds().get(key)));
+        if let Some(key) = self.claimed.keys().find(|key| is_barred(key)) {
+            return refuse(key);
+        }
+
+        let barred = self.reserved.iter().filter(|(key, _)| is_barred(key));
+        let Some((first, _)) = barred.clone().next() else {
+            return Ok(());
+        };
+        let barred_total = sum_scalars(barred.map(|(_, part)| part));
+        if request.fits(&self.usable(account).saturating_sub(&barred_total)) {
+            Ok(())
+        } else {
+            refuse(first)
+        }
+    }
+
+    /// Adds the reserved parts of an offer.
+    pub(crate) fn add_reserved(&mut self, parts: ReservedParts) {
+        for (key, part) in parts {
+            let sum = self.reserved.entry(key).or_default();
+            *sum = sum.saturating_add(&part);
+        }
+    }
+
+    /// Subtracts what a request has claimed from the reserved parts.
+    pub(crate) fn take_reserved(&mut self, claimed: &ReservedParts) {
+        for (key, part) in claimed {
+            if let Some(left) = self.reserved.get_mut(key) {
+                *left = left.saturating_sub(part);
+            }
+        }
     }
 }

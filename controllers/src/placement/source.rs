@@ -8,9 +8,26 @@ use manifests::resources::Resources;
 use super::{PlacementObstacle, PlacementRequest};
 use crate::evict::reservable_at_start;
 use crate::ledger::{AgentAccount, Booking, ResourceSource, SoftHoldOwner, is_within};
-use crate::model::{CachedReservation, sum_scalars};
+use crate::model::{CachedReservation, ObjectKey, ReservationHold, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::time::UnixMillis;
+
+/// Checks that the agent has the Reservation that the request needs, if it names one. An accept may create
+/// that Reservation, so offers have their own check.
+pub(super) fn check_required(
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+) -> Result<(), PlacementObstacle> {
+    let Some(key) = request.required_reservation() else {
+        return Ok(());
+    };
+    let held = account.holds().get(&key);
+    if request.offered.is_some() || held.is_some_and(|held| request.may_use_hold(&key, held)) {
+        Ok(())
+    } else {
+        Err(PlacementObstacle::OutsideReservation(key))
+    }
+}
 
 /// Returns the reservation whose resources the request takes, or `None` for the unreserved ones.
 pub(super) fn find(
@@ -18,14 +35,20 @@ pub(super) fn find(
     request: &PlacementRequest<'_>,
 ) -> Result<ResourceSource, PlacementObstacle> {
     let usable = |is_own: bool| {
-        let holds = account.holds().iter();
-        let holds = holds.filter(move |(_, held)| {
-            request.owns_hold(held) == is_own && request.may_use_hold(held)
+        // A task uses its own reservation before those that others could use.
+        let kept = account.holds().iter();
+        let kept = kept.filter(|(_, held)| held.task.is_some());
+        let open = account.holds().iter();
+        let open = open.filter(|(_, held)| held.task.is_none());
+        let holds = kept.chain(open).filter(move |(key, held)| {
+            request.owns_hold(held) == is_own && request.may_use_hold(key, held)
         });
         holds.map(|(key, _)| Some(key.clone()))
     };
+    let required = request.required_reservation();
+    let unreserved = required.is_none().then_some(None);
     let mut held = None;
-    for source in usable(true).chain([None]).chain(usable(false)) {
+    for source in usable(true).chain(unreserved).chain(usable(false)) {
         let free = account.available_for(&source, request.ports);
         if request.fits(&free) {
             match check_holds(account, request, &source, &free) {
@@ -41,21 +64,39 @@ pub(super) fn find(
     if let Some(obstacle) = held {
         return Err(obstacle);
     }
+    if let Some(reservation) = required {
+        return Err(PlacementObstacle::ReservationFull(reservation));
+    }
     // If the request would fit without other pools' reservations, report one of those reservations
     // as the obstacle.
     let others = account
         .holds()
         .iter()
-        .find(|(_, held)| !request.may_use_hold(held));
+        .find(|(key, held)| !request.may_use_hold(key, held));
     if let Some((reservation, held)) = others
         && request.fits(&account.uncharged())
     {
-        return Err(PlacementObstacle::Reserved(
-            reservation.clone(),
-            held.pool.clone(),
-        ));
+        return Err(barred(request, reservation, Some(held)));
     }
     Err(PlacementObstacle::Insufficient)
+}
+
+/// Returns why the request may not use a reservation. One that an accept creates has no hold yet.
+pub(super) fn barred(
+    request: &PlacementRequest<'_>,
+    key: &ObjectKey,
+    held: Option<&ReservationHold>,
+) -> PlacementObstacle {
+    let is_refused = !request.may_use_reservation(key, None);
+    match held {
+        Some(held) if !is_refused || !request.owns_hold(held) => {
+            PlacementObstacle::Reserved(key.clone(), held.pool.clone())
+        }
+        Some(_) | None => request.required_reservation().map_or(
+            PlacementObstacle::RefusedReservation,
+            PlacementObstacle::OutsideReservation,
+        ),
+    }
 }
 
 /// Whether the request fits in the reservation, if the kinds of resource that it lacks are taken from the
@@ -115,13 +156,16 @@ pub(super) fn check_next_booking(
         let is_displaced = current.starts_at.is_none() && (!all_fit || current.exclusive);
         let next = cache.reservations.get(&booking.reservation);
         let hands_over = next.is_some_and(|next| {
-            next.serves(request.pool, framework) && next.resources.contains(&current.resources)
+            next.serves(request.pool, framework)
+                && request.may_use_reservation(&next.key, cache.kept_for(next))
+                && next.resources.contains(&current.resources)
         });
         (current.has_expired(booking.period.start) || is_displaced) && !hands_over
     };
     // An offer may have resources of any reservation that its framework can use.
     let used = account.holds().iter().filter(|(key, held)| {
-        source.as_ref() == Some(*key) || request.offered.is_some() && request.may_use_hold(held)
+        source.as_ref() == Some(*key)
+            || request.offered.is_some() && request.may_use_hold(key, held)
     });
     for current in used.filter_map(|(key, _)| cache.reservations.get(key)) {
         if let Some(next) = account
@@ -160,7 +204,9 @@ pub(super) fn check_holds(
     let holds = account.soft_holds().iter().filter(|hold| {
         let is_starved = matches!(hold.owner, SoftHoldOwner::Starved(_));
         request.bypass.respects(hold, request.pool)
-            && reservation.is_none_or(|held| is_starved && is_within(&hold.pool, &held.pool))
+            && reservation.is_none_or(|held| {
+                is_starved && held.task.is_none() && is_within(&hold.pool, &held.pool)
+            })
     });
     for hold in holds {
         left = Cow::Owned(left.saturating_sub(&hold.needed_now()));

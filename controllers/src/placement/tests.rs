@@ -97,6 +97,7 @@ fn apply_op(
         1 => {
             let held = ReservationHold {
                 framework: None,
+                task: None,
                 pool: pool.into(),
                 resources: amount(cpus / 2, mem / 2),
                 exclusive: false,

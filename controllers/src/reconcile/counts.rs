@@ -21,7 +21,7 @@ use task_counts::{TaskCountIndex, TaskCounts};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
-use crate::explain::offered_condition;
+use crate::explain::{offered_condition, update_withheld_condition};
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
@@ -270,6 +270,7 @@ impl CountsReconciler {
         });
         if let Some(offered) = offered.flatten() {
             changed |= condition::set(&mut conditions, offered);
+            changed |= update_withheld_condition(&mut conditions, cluster, framework, now);
         }
         let since = self
             .task_counts

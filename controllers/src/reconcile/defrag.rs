@@ -234,6 +234,7 @@ impl DefragReconciler {
         let hold = ObjectKey::new("", &format!("promise-move-{}", self.sequence));
         let held = ReservationHold {
             framework: None,
+            task: None,
             pool: "".into(),
             resources: waiting.map(resources_to_hold).unwrap_or_default(),
             exclusive: waiting.is_none(),

@@ -47,6 +47,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
             spending: &Default::default(),
             pending_bindings: &Default::default(),
             demands: &Default::default(),
+            externals: &Default::default(),
             offers: &Default::default(),
             cache: &self.cache,
             ledger: &mut Ledger::default(),

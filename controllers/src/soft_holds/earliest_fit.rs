@@ -8,7 +8,7 @@ use manifests::resources::Resources;
 use super::runs::{ExpectedRun, ExpectedRuns, StartEstimate};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{CachedPool, ObjectName, ReservationHold, TaskShape, sum_scalars};
+use crate::model::{CachedPool, ObjectKey, ObjectName, ReservationHold, TaskShape, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, GangTopology, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
@@ -171,6 +171,11 @@ impl<'a> EarliestFitInput<'a> {
         let capacity = account
             .total()
             .saturating_sub(&sum_scalars(permanent.map(|(held, _)| held)));
+        let capacity = match self.required_reservation() {
+            Some(key) => (account.beyond_reservation(&key, &capacity))
+                .saturating_add(&account.holds().get(&key)?.resources),
+            None => capacity,
+        };
         let capacity = if self.awaits_bookings {
             self.bypass.leave_soft_holds(account, pool, &capacity)
         } else {
@@ -201,8 +206,10 @@ impl<'a> EarliestFitInput<'a> {
             .any(|task| task.framework.placeholder_owner().is_some());
         let is_others = move |pool: &str| is_reservation || !is_within(&self.pool.name, pool);
         let holds = account.holds().iter();
-        let others = holds.filter(move |(_, held)| {
-            !held.pool.is_empty() && (is_reservation || !self.may_use(held))
+        let others = holds.filter(move |(key, held)| {
+            !held.pool.is_empty()
+                && (is_reservation || !self.may_use(key, held))
+                && self.required_reservation().is_none()
         });
         let bookings = if self.awaits_bookings {
             Some(account.bookings_before(self.bypass.leaves_at))
@@ -232,13 +239,30 @@ impl<'a> EarliestFitInput<'a> {
 
     /// Whether the task's resources would be available to the unit once it ends.
     fn competes(&self, account: &AgentAccount, run: &ExpectedRun<'_>) -> bool {
-        let held = run.reservation.and_then(|key| account.holds().get(key));
-        held.is_none_or(|held| self.may_use(held))
+        if let Some(required) = self.required_reservation() {
+            return run.reservation == Some(&required);
+        }
+        let held = run
+            .reservation
+            .and_then(|key| account.holds().get_key_value(key));
+        held.is_none_or(|(key, held)| self.may_use(key, held))
     }
 
-    fn may_use(&self, held: &ReservationHold) -> bool {
-        let task = self.members.first().and_then(|member| member.tasks.first());
-        held.serves(&self.pool.name, task.map(|task| &task.framework))
+    fn may_use(&self, key: &ObjectKey, held: &ReservationHold) -> bool {
+        let mut tasks = self.members.iter().flat_map(|member| &member.tasks);
+        let framework = tasks.clone().next().map(|task| &task.framework);
+        held.serves(&self.pool.name, framework)
+            && tasks.any(|task| task.shape.may_use_reservation(key, held.task.as_ref()))
+    }
+
+    /// Returns the only Reservation in which all tasks of the unit run, if they name one.
+    fn required_reservation(&self) -> Option<ObjectKey> {
+        let tasks = self.members.iter().flat_map(|member| &member.tasks);
+        let mut named = tasks.map(|task| task.shape.required_reservation());
+        let first = named.next()??;
+        named
+            .all(|other| other.as_ref() == Some(&first))
+            .then_some(first)
     }
 
     /// Returns when tasks of the pool `level` will have released `excess`.

@@ -191,12 +191,22 @@ impl TrackedOffer {
         self.must_rescind || self.phase == OfferState::Rescinding || !self.is_current_term
     }
 
+    /// Returns what each reservation provides.
+    pub(crate) fn reserved_parts(&self) -> ReservedParts {
+        match &self.target.source {
+            Some(source) => ReservedParts::from([(source.clone(), self.resources.clone())]),
+            None => self.reserved.clone(),
+        }
+    }
+
     /// Returns the capacity in which tasks must fit, if the offer has this much left.
     pub(crate) fn capacity(&self, left: &Resources) -> OfferedCapacity {
         OfferedCapacity {
             offers: vec![self.key.clone()],
             left: left.clone(),
             other_ports: Default::default(),
+            reserved: self.reserved_parts(),
+            claimed: ReservedParts::new(),
             held: self
                 .held
                 .as_ref()

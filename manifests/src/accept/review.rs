@@ -46,6 +46,9 @@ pub struct ReviewedTask {
     pub task: Task,
     /// The host ports that it would be charged, if any.
     pub ports: Option<String>,
+    /// What each reservation (`namespace/name`) would provide.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reserved: BTreeMap<String, ResourceList>,
 }
 
 /// The allocator's response to a [`LaunchReview`].

@@ -76,6 +76,9 @@ pub struct OfferSpec {
     /// The reservation (`namespace/name`) these resources come from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
+    /// The only task that may use the resources, if their reservation is kept for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserved_for: Option<String>,
     /// For a Mesos framework: the part of `resources` that each reservation provides. The rest is
     /// unreserved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -56,6 +56,10 @@ pub struct ReservationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub task: Option<String>,
+    /// With `task`: if true, the resources are kept for that task only while it waits to start or to
+    /// restart. Otherwise other tasks may use what is free, and are not evicted for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lend: bool,
     /// The number of agents to reserve on. Default 1.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 10_000))]
@@ -116,6 +120,29 @@ pub struct ReservationAffinity {
     /// The Reservations that the task does not use. `*` stands for all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub except: Vec<String>,
+}
+
+impl ReservationAffinity {
+    /// The entry of `except` that stands for all Reservations, and for the static ones of agents.
+    pub const ALL: &str = "*";
+
+    /// Returns the namespace and name of the only Reservation of a task of this namespace.
+    #[must_use]
+    pub fn required<'a>(&'a self, namespace: &'a str) -> Option<(&'a str, &'a str)> {
+        Some(qualify(self.only.as_ref()?, namespace))
+    }
+
+    /// Whether a task of this namespace may use the Reservation with this namespace and name.
+    #[must_use]
+    pub fn allows(&self, namespace: &str, reservation: (&str, &str)) -> bool {
+        let is_named = |reference: &String| qualify(reference, namespace) == reservation;
+        let is_refused = |entry: &String| entry == Self::ALL || is_named(entry);
+        self.only.iter().all(is_named) && !self.except.iter().any(is_refused)
+    }
+}
+
+fn qualify<'a>(reference: &'a str, namespace: &'a str) -> (&'a str, &'a str) {
+    reference.split_once('/').unwrap_or((namespace, reference))
 }
 
 /// Selects agents by attribute.

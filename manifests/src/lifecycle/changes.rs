@@ -154,6 +154,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     },
     next_run("topologySpreadConstraints"),
     next_run("tolerations"),
+    next_run("reservationAffinity"),
     next_run("priority"),
     next_run("bid"),
     next_run("expectedDuration"),
@@ -308,6 +309,8 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ..immutable("Reservation", "pool")
     },
     immutable("Reservation", "framework"),
+    future_only("Reservation", "task", RESERVATION_TASK_NOTE),
+    future_only("Reservation", "lend", RESERVATION_TASK_NOTE),
     future_only(
         "Reservation",
         "count",
@@ -430,6 +433,8 @@ const fn tolerations(kind: &'static str) -> SpecChangeRule {
 /// The note for fields that affect offers.
 const OFFERS_WITHDRAWN_NOTE: &str =
     "Outstanding offers are withdrawn and made again with the new settings.";
+
+const RESERVATION_TASK_NOTE: &str = "Tasks that run in the reservation keep running.";
 
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,7 @@ impl SemanticValidator {
         for constraint in spec.field("constraints").items() {
             self.constraint(&constraint);
         }
+        self.reservation_affinity(&spec.field("reservationAffinity"));
         self.duration(&spec.field("killPolicy").field("gracePeriod"));
         self.unreachable(&spec.field("unreachable"));
         self.time_limit(&spec.field("maxRunTime"));

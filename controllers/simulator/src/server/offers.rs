@@ -6,9 +6,11 @@ use client::FailureStatus;
 use controllers::effect::WriteRejection;
 use controllers::model::{AGENT_FINALIZER, ObjectKey};
 use controllers::txn;
-use manifests::accept::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
+use manifests::accept::{
+    LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask, check_reservation,
+};
 use manifests::bundle::TransactionOperation;
-use manifests::kinds::{Process, RunTerms, Task, TaskStatus};
+use manifests::kinds::{OfferSpec, Process, RunTerms, Task, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use manifests::resources::{Ranges, ResourceList, Resources};
 use manifests::{codec, ports};
@@ -16,8 +18,8 @@ use serde_json::{Value, json};
 
 use super::{ServerModel, check_preconditions, invalid, key_of, rejection};
 
-/// What the offers of one accept have left, by reservation.
-type OfferedSources = BTreeMap<Option<String>, Resources>;
+/// For each reservation of an accept: one of its offers, and what all of them have left.
+type OfferedSources = BTreeMap<Option<String>, (OfferSpec, Resources)>;
 
 /// A task that is stored as bound once the allocator has allowed it.
 struct ModelLaunch {
@@ -147,7 +149,7 @@ fn accept(
 }
 
 impl ModelLaunch {
-    /// Takes the task's resources from the offers, the reserved ones first. Whether they suffice is
+    /// Takes the task's resources from the offers, first the reserved ones that it may use. Whether they suffice is
     /// the allocator's decision. The `fixed` ports of the accept's tasks need not be offered.
     fn plan(
         mut object: Value,
@@ -166,8 +168,13 @@ impl ModelLaunch {
         taken.record_ports(&mut process);
         process.revocable = offer["spec"]["revocable"] == true;
         let is_mixed = sources.len() > 1;
+        let key = key_of(&object);
+        let id = (&*key.namespace, &*key.name);
         let mut needed = taken.resources.clone();
-        for (source, left) in sources.iter_mut().rev() {
+        for (source, (spec, left)) in sources.iter_mut().rev() {
+            if check_reservation(spec, id, &task.spec).is_err() && source.is_some() {
+                continue;
+            }
             let part = Resources::min(&needed, left);
             needed = needed.saturating_sub(&part);
             *left = left.saturating_sub(&part);
@@ -196,10 +203,15 @@ impl ModelLaunch {
         });
         let ports = taken.resources.ports();
         let ports = (!ports.is_empty()).then(|| ports.to_string());
+        let reserved = process.reserved.clone();
         let run_time = codec::from_value(&offer["spec"]["runTime"]).map_err(invalid)?;
         Ok(Self {
             object,
-            reviewed: ReviewedTask { task, ports },
+            reviewed: ReviewedTask {
+                task,
+                ports,
+                reserved,
+            },
             process,
             terms: RunTerms {
                 run_time,
@@ -233,9 +245,16 @@ fn accept_additional_offers(
     offer: &Value,
     names: &[String],
 ) -> Result<OfferedSources, WriteRejection> {
-    let source = |offer: &Value| offer["spec"]["reservation"].as_str().map(str::to_owned);
-    let resources = |offer: &Value| parse_resources(&offer["spec"]["resources"]);
-    let mut all = OfferedSources::from([(source(offer), resources(offer)?)]);
+    let mut all = OfferedSources::new();
+    let mut add = |offer: &Value| {
+        let spec: OfferSpec = codec::from_value(&offer["spec"]).map_err(invalid)?;
+        let resources = parse_resources(&offer["spec"]["resources"])?;
+        let source = all.entry(spec.reservation.clone());
+        let (_, total) = source.or_insert((spec, Resources::default()));
+        *total = total.checked_add(&resources).map_err(invalid)?;
+        Ok::<(), WriteRejection>(())
+    };
+    add(offer)?;
     for name in names {
         let other = key.sibling(name);
         let mut part = open_offer(server, &other)?;
@@ -243,8 +262,7 @@ fn accept_additional_offers(
         if let Some(field) = fields.find(|field| part["spec"][*field] != offer["spec"][*field]) {
             return Err(invalid(format!("offer {name} is of another {field}")));
         }
-        let total = all.entry(source(&part)).or_default();
-        *total = total.checked_add(&resources(&part)?).map_err(invalid)?;
+        add(&part)?;
         part["status"] = json!({ "phase": "Accepted", "acceptedWith": &*key.name });
         server.store("offers", &other, part)?;
     }
@@ -254,7 +272,9 @@ fn accept_additional_offers(
 fn sum(sources: &OfferedSources) -> Resources {
     sources
         .values()
-        .fold(Resources::default(), |sum, part| sum.saturating_add(part))
+        .fold(Resources::default(), |sum, (_, part)| {
+            sum.saturating_add(part)
+        })
 }
 
 fn agent_version(server: &ServerModel, offer: &Value) -> Option<u64> {

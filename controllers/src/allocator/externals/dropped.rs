@@ -7,7 +7,8 @@ use manifests::duration::Span;
 
 use super::{ExternalFrameworks, OfferRecipient};
 use crate::allocator::accounts::Accounts;
-use crate::model::{CachedTask, ObjectKey, ObjectName};
+use crate::ledger::Ledger;
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, check_fit,
@@ -39,7 +40,7 @@ const fn is_hidden(obstacle: &PlacementObstacle) -> bool {
 
 impl ExternalFrameworks {
     /// Remembers a refused task, if its framework would launch it again on a like offer.
-    pub(crate) fn record_refusal(
+    pub(in crate::allocator) fn record_refusal(
         &mut self,
         accounts: &Accounts,
         task: &Arc<CachedTask>,
@@ -62,7 +63,7 @@ impl ExternalFrameworks {
     }
 
     /// Whether the framework's last dropped launch would be dropped on this agent too.
-    pub(crate) fn would_refuse_again(
+    pub(in crate::allocator) fn would_refuse_again(
         &self,
         cache: &ObjectCache,
         accounts: &Accounts,
@@ -75,7 +76,7 @@ impl ExternalFrameworks {
             // amount instead.
             None | Some((DroppedLaunch::Booked, _)) => false,
             Some((DroppedLaunch::Task(task), _)) => {
-                obstacle_on(cache, accounts, agent, &to.pool, task, now)
+                obstacle_on(cache, &accounts.ledger, agent, &to.pool, task, now)
                     .as_ref()
                     .is_some_and(is_hidden)
             }
@@ -86,6 +87,26 @@ impl ExternalFrameworks {
                 *pool == to.pool && left.is_some() && left <= *before
             }
         }
+    }
+
+    /// Returns the agents that are withheld because of a dropped task, each with the obstacle there, and
+    /// when that ends.
+    pub(crate) fn withheld_agents<'a>(
+        &self,
+        (cache, ledger): (&'a ObjectCache, &Ledger),
+        framework: &CachedFramework,
+        now: UnixMillis,
+    ) -> Option<(Vec<(&'a ObjectName, PlacementObstacle)>, UnixMillis)> {
+        let (DroppedLaunch::Task(task), until) = self.refused.get(&framework.key)? else {
+            return None;
+        };
+        let agents = cache.agents.iter().filter_map(|agent| {
+            let obstacle = framework.all_pools().find_map(|pool| {
+                obstacle_on(cache, ledger, &agent.name, pool, task, now).filter(is_hidden)
+            });
+            Some((&agent.name, obstacle?))
+        });
+        Some((agents.collect(), *until))
     }
 
     /// Whether a launch of the framework was dropped lately.
@@ -114,14 +135,14 @@ impl ExternalFrameworks {
 /// Returns what keeps the task from an agent that is offered whole.
 fn obstacle_on(
     cache: &ObjectCache,
-    accounts: &Accounts,
+    ledger: &Ledger,
     agent: &ObjectName,
     pool: &ObjectName,
     task: &Arc<CachedTask>,
     now: UnixMillis,
 ) -> Option<PlacementObstacle> {
     let member = ColocatedRequest::new(vec![task], None)?;
-    let account = accounts.ledger.account(agent);
+    let account = ledger.account(agent);
     let offered = OfferedCapacity {
         left: account.total().clone(),
         ..OfferedCapacity::default()

@@ -36,13 +36,13 @@ impl ExternalFrameworks {
         let source = &offer.target.source;
         let held = source
             .as_ref()
-            .and_then(|key| ledger.account(&agent.name).holds().get(key));
+            .and_then(|key| ledger.account(&agent.name).holds().get_key_value(key));
 
         // Share the offer only with a framework that could have been made the same offer itself.
         let wants = |other: &CachedFramework| {
             let filter_key = (other.key.clone(), offer.pool.clone(), agent.name.clone());
             !other.meta.deleting
-                && held.is_none_or(|held| held.serves(&offer.pool, Some(&other.key)))
+                && held.is_none_or(|hold| cache.may_offer_hold(hold, other, &offer.pool))
                 && other.unsuppressed_pools().any(|pool| *pool == offer.pool)
                 && cache
                     .pools

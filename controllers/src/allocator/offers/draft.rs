@@ -162,6 +162,8 @@ impl OfferTracker {
             missing_abilities: described
                 .map_or_else(Vec::new, |agent| agent.abilities.missing_names()),
             reservation: target.source.as_ref().map(ToString::to_string),
+            reserved_for: (ledger.account(&target.agent).kept_for(&target.source))
+                .map(|task| task.name.to_string()),
             reserved: offered_reservations(ledger, cache, offer),
             volumes: if framework.is_some_and(|framework| framework.is_mesos) {
                 offerable_volumes(ledger, &self.index, cache, offer)

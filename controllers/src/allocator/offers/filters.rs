@@ -20,11 +20,19 @@ type DeclineFilter = (UnixMillis, (ResourceSource, Resources));
 #[derive(Debug, Default)]
 pub(crate) struct DeclineFilters {
     entries: BTreeMap<FilterKey, Vec<DeclineFilter>>,
-    /// Number of consecutive declines, by framework and pool.
-    decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
+    /// The consecutive declines, by framework and pool.
+    decline_counts: BTreeMap<(ObjectKey, ObjectName), DeclineStreak>,
     /// Filters ordered by expiry time. This index exists because every step checks for expired
     /// filters, and there may be one filter per agent and framework.
     expiries: TimerQueue<FilterKey>,
+}
+
+/// The consecutive declines of a framework in one pool.
+#[derive(Debug, Default)]
+struct DeclineStreak {
+    count: u32,
+    /// The duration of the last filter, if the backoff made it longer than the framework requested.
+    backoff: Option<Span>,
 }
 
 /// After this many consecutive declines, the filter duration doubles with each further decline.
@@ -45,10 +53,24 @@ impl DeclineFilters {
     ) -> Span {
         let streak = self.decline_counts.entry((framework.clone(), pool.clone()));
         let streak = streak.or_default();
-        *streak = streak.saturating_add(1);
-        let doublings = streak.saturating_sub(DECLINES_BEFORE_BACKOFF).min(16);
-        let grown = refuse_for.saturating_mul(1 << doublings);
-        refuse_for.max(grown.min(BACKOFF_MAX))
+        streak.count = streak.count.saturating_add(1);
+        let doublings = streak.count.saturating_sub(DECLINES_BEFORE_BACKOFF).min(16);
+        let grown = refuse_for.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+        streak.backoff = (grown > refuse_for).then_some(grown);
+        streak.backoff.unwrap_or(refuse_for)
+    }
+
+    /// Describes the backoff, if it has lengthened the framework's last filter in some pool.
+    pub(crate) fn describe_backoff(&self, framework: &ObjectKey) -> Option<String> {
+        let first = (framework.clone(), ObjectName::from(""));
+        let streaks = self.decline_counts.range(first..);
+        let own = streaks.take_while(|((owner, _), _)| owner == framework);
+        let backoff = own.filter_map(|(_, streak)| streak.backoff).max()?;
+        Some(format!(
+            "it has declined more than {DECLINES_BEFORE_BACKOFF} offers in a row, so the allocator \
+             backs off: declined resources are offered again after {} s",
+            backoff.as_secs()
+        ))
     }
 
     /// Records an acceptance, which resets the decline count.

@@ -301,7 +301,7 @@ impl AllocationRound<'_> {
         let usable = account
             .holds()
             .iter()
-            .filter(|(_, held)| held.serves(pool, Some(&to.framework.key)));
+            .filter(|hold| self.cache.may_offer_hold(*hold, &to.framework, pool));
         usable
             .map(|(key, _)| Some(key.clone()))
             .chain([None])

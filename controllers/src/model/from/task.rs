@@ -27,7 +27,12 @@ fn placement_rules(key: &ObjectKey, spec: &mut kinds::TaskSpec) -> Option<Box<Pl
     let affinity = spec.affinity.take().map(|affinity| *affinity);
     let spread = std::mem::take(&mut spec.topology_spread_constraints);
     let tolerations = std::mem::take(&mut spec.tolerations);
-    let any = affinity.is_some() || !spread.is_empty() || !tolerations.is_empty() || spec.revocable;
+    let reservation_affinity = spec.reservation_affinity.take();
+    let any = affinity.is_some()
+        || reservation_affinity.is_some()
+        || !spread.is_empty()
+        || !tolerations.is_empty()
+        || spec.revocable;
     let mounted = spec
         .volumes
         .iter()
@@ -47,6 +52,7 @@ fn placement_rules(key: &ObjectKey, spec: &mut kinds::TaskSpec) -> Option<Box<Pl
             critical,
             host_sockets,
             volumes,
+            reservation_affinity: reservation_affinity.map(|named| (key.namespace.clone(), *named)),
             ..PlacementRules::default()
         })
     })

@@ -335,8 +335,11 @@ impl<'a> VictimSearch<'a> {
             .iter()
             .all(|task| is_critical_daemon(&task.shape));
         let framework = self.unit.tasks.first().map(|task| &task.framework);
-        let others = account.holds().iter().filter(|(_, held)| {
-            !held.serves(pool, framework) && (held.pool.is_empty() || !is_daemon)
+        let others = account.holds().iter().filter(|(key, held)| {
+            let mut shapes = self.unit.tasks.iter().map(|task| &task.shape);
+            let is_usable = held.serves(pool, framework)
+                && shapes.any(|shape| shape.may_use_reservation(key, held.task.as_ref()));
+            !is_usable && (held.pool.is_empty() || !is_daemon)
         });
         let mut parts: Vec<Resources> = others
             .map(|(key, held)| {

@@ -82,6 +82,7 @@ impl GarbageFixture {
             spending: &Default::default(),
             pending_bindings: &Default::default(),
             demands: &Default::default(),
+            externals: &Default::default(),
             offers: &Default::default(),
             cache: &ObjectCache::default(),
             ledger: &mut Ledger::default(),

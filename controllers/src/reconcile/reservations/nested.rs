@@ -66,6 +66,11 @@ impl<'a> ReservationOrigin<'a> {
                 "{named} is for one framework, so `framework` must name the same"
             ));
         }
+        if parent.task.is_some() && !parent.lends && parent.task != reservation.task {
+            return Err(format!(
+                "{named} belongs to one task, so `task` must name the same"
+            ));
+        }
         let shortfalls = reservation.resources.fits_in(&parent.resources).err();
         match shortfalls
             .as_ref()

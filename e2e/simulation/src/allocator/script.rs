@@ -23,9 +23,10 @@
 //! | `group NAME framework= size= same cpus= last=4 in=zone prefers=rack` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member; `in` and `prefers` are its topology |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
 //! | `reservation NAME starts=1030 framework=f` | a reservation with a start, or for one framework |
+//! | `reservation NAME task=db lend`, `task NAME only=r`, `task NAME except=a,b` | a reservation of one task, and a task that names or refuses reservations |
 //! | `pool NAME default=1m max=1h min=10s maxGracePeriod=5s cap=2 range=0.5..2 budget=10 period=1h` | time limits, a cap on running tasks, a weight that follows usage, a budget |
 //! | `task NAME max=1m grace=5s success=a,b failure=c end=taskgroup/d` | a time limit, a grace period, and dependencies. A group takes the dependencies as a whole |
-//! | `volume NAME agent= pool= size=1Gi` | writes a volume |
+//! | `volume NAME agent= pool= size=1Gi`, `task NAME mounts=v` | writes a volume, and a task that mounts it |
 //! | `pool NAME preempts fair lend defrag halflife=1h` | enables preemption by priority or down to fair shares, lending of the guarantee, or defragmentation; sets the half-life of past usage |
 //! | `task NAME ttl=1m`, `framework NAME ttl=1m` | the lifetime after the end, and its default |
 //! | `task NAME revocable` | a task that uses revocable resources |
@@ -343,7 +344,14 @@ pub(super) fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "constraints": constraint.into_iter().collect::<Vec<_>>(),
         "restartPolicy": from.text("restart").unwrap_or("Never"),
         "unreachable": unreachable,
+        "reservationAffinity": reservation_affinity(from),
     }))
+}
+
+/// Parses `only=r` or `except=a,b`.
+fn reservation_affinity(from: &mut CommandFields<'_>) -> Option<Value> {
+    let only = from.text("only").map(|name| json!({ "only": name }));
+    only.or_else(|| Some(json!({ "except": names(from.text("except")?) })))
 }
 
 /// Builds the command that writes tasks. With `count=`, their names are `NAME-1`, `NAME-2`, and so
@@ -351,6 +359,10 @@ pub(super) fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
 fn tasks(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
     let (count, mut spec) = (from.number("count", 0_u32)?, task(from)?);
     let labels = placement_rules(from, &mut spec)?;
+    if let Some(volume) = from.text("mounts") {
+        spec["volumes"] = json!([{ "name": "data", "persistent": { "name": volume } }]);
+        spec["volumeMounts"] = json!([{ "name": "data", "mountPath": "data" }]);
+    }
     let names = match count {
         0 => vec![name.to_owned()],
         _many => (1..=count).map(|n| format!("{name}-{n}")).collect(),
@@ -374,6 +386,8 @@ fn reservation(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
         "drain": from.flag("drain"),
         "from": from.text("from"),
         "framework": from.text("framework"),
+        "task": from.text("task"),
+        "lend": from.flag("lend"),
         "startsAt": from.text("starts").map(parse_unix_time).transpose()?,
         "expiresAt": from.text("expires").map(parse_unix_time).transpose()?,
         "agentSelector": { "matchAttributes": selector(from)? },

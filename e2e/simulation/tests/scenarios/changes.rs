@@ -94,6 +94,7 @@ fn different_value(field: &str) -> Value {
             "maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "ScheduleAnyway",
         }]),
         "tolerations" => json!([{ "operator": "Exists" }]),
+        "reservationAffinity" => json!({ "except": ["*"] }),
         "revocable" => json!(true),
         "restartPolicy" => json!("Always"),
         "retry" => json!({ "maxAttempts": 5 }),
@@ -855,6 +856,39 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
          \"6Gi\" null
          t Finished n1
          u Pending -",
+    ),
+    (
+        "Reservation",
+        "task",
+        "pool p
+         agent n1 cpus=2
+         reservation r pool=p cpus=2 task=db
+         pass 100
+         framework f pool=p
+         task t framework=f cpus=1
+         show tasks
+         reservation r pool=p cpus=2 task=t
+         show tasks
+         reservation r pool=p cpus=2 task=db
+         show tasks",
+        "t Pending -
+         t Staging n1
+         t Staging n1",
+    ),
+    (
+        "Reservation",
+        "lend",
+        "pool p
+         agent n1 cpus=2
+         reservation r pool=p cpus=2 task=db
+         pass 100
+         framework f pool=p
+         task t framework=f cpus=1
+         show tasks
+         reservation r pool=p cpus=2 task=db lend
+         show tasks",
+        "t Pending -
+         t Staging n1",
     ),
     (
         "Reservation",

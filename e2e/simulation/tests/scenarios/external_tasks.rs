@@ -64,6 +64,33 @@ fn a_gang_that_cannot_start_evicts_nothing() {
     );
 }
 
+/// One member would fit within the guarantee, and the gang does not.
+#[test]
+fn the_members_of_a_deleted_gang_evict_nothing() {
+    for scheduler in ["", "external"] {
+        check(
+            &format!(
+                "pool a guarantees=cpus:4 lend
+                 pool b
+                 framework other pool=b
+                 agent n1 cpus=4
+                 agent n2 cpus=4
+                 task b count=2 framework=other cpus=4
+                 pass 1000
+                 framework e pool=a {scheduler}
+                 group g framework=e size=2 cpus=4
+                 pass 8000
+                 delete g kind=taskgroups
+                 pass 8000
+                 show status kind=tasks name=b-1 fields=eviction
+                 show status kind=tasks name=b-2 fields=eviction"
+            ),
+            "null
+             null",
+        );
+    }
+}
+
 #[test]
 fn a_task_gets_an_offer_from_an_agent_that_only_it_tolerates() {
     check(
@@ -273,7 +300,7 @@ fn a_reservation_for_one_framework_serves_no_other_of_its_pool() {
     );
 }
 
-fn play(sim: &mut ControllerSimulation, script: &str) {
+pub(crate) fn play(sim: &mut ControllerSimulation, script: &str) {
     for (_, command) in &script.parse::<SimScenario>().unwrap().commands {
         sim.execute(command).unwrap();
     }
@@ -313,8 +340,46 @@ fn a_mesos_framework_gets_no_offer_on_which_its_task_would_be_dropped_again() {
         "decline n1 refuse=0\ndecline n2 refuse=0\npass 5000",
     );
     assert_eq!(sim.server.all("offers").count(), 0);
-    play(&mut sim, "finish x\npass 1000");
+    assert_eq!(
+        condition(&sim, "AgentsWithheld").unwrap(),
+        "it gets no offers from n1, n2 until 1970-01-01T00:26:41Z, because its last dropped launch would \
+         be dropped there again: on n1, rack r1 has a task whose anti-affinity excludes it"
+    );
+    play(&mut sim, "finish x\npass 2000");
     assert_eq!(sim.server.all("offers").count(), 2);
+    assert_eq!(condition(&sim, "AgentsWithheld"), None);
+}
+
+/// Returns the message of a condition of the framework `e`.
+fn condition(sim: &ControllerSimulation, kind: &str) -> Option<String> {
+    let framework = sim
+        .server
+        .get("frameworks", &ObjectKey::new("default", "e"))?;
+    let mut conditions = framework["status"]["conditions"].as_array()?.iter();
+    let found = conditions.find(|condition| condition["type"] == kind)?;
+    Some(found["message"].as_str()?.to_owned())
+}
+
+#[test]
+fn the_backoff_after_many_declines_is_not_blamed_on_the_framework() {
+    let cluster = "pool a\nagent n1 cpus=4\nframework e pool=a external";
+    let mut sim = played(&format!("{cluster}\ndecline n1 refuse=60\npass 3000"));
+    let own = condition(&sim, "Offered").unwrap();
+    assert!(own.contains("`refuseSeconds`"), "{own}");
+
+    sim = played(cluster);
+    for _ in 0..21 {
+        while sim.server.all("offers").next().is_none() {
+            play(&mut sim, "pass 1000");
+        }
+        play(&mut sim, "decline n1 refuse=1");
+    }
+    play(&mut sim, "pass 3000");
+    assert_eq!(
+        condition(&sim, "Offered").unwrap(),
+        "it has declined more than 16 offers in a row, so the allocator backs off: declined resources \
+         are offered again after 30 s or when it revives offers (`spec.demand.revived`)"
+    );
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn an_invalid_line_is_reported_with_the_valid_alternatives() {
     assert_error(
         "reservation r pool=p cpu=4",
         "line 1: unknown field `cpu=`; this command takes pool, count, exclusive, drain, from, \
-         framework, starts, expires, select, cpus, mem, disk, gpus, nvidia.com/gpu, network, ports",
+         framework, task, lend, starts, expires, select, cpus, mem, disk, gpus, nvidia.com/gpu, network, ports",
     );
     assert_error("framework f", "line 1: `pool=` is missing");
     assert_error("delete", "line 1: the word after `delete` is missing");

@@ -41,6 +41,7 @@ mod scheduler_leases;
 mod sharing;
 mod stories;
 mod task_expiry;
+mod task_reservations;
 mod tenants;
 mod time_limits;
 mod topology;

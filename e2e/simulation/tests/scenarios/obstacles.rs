@@ -85,6 +85,13 @@ impl ObstacleRow {
             .except(&[Mesos], "a TaskInfo has no such field")
     }
 
+    fn with_reservation_affinity(self, affinity: Value) -> Self {
+        let mut fields = json!({});
+        fields["reservationAffinity"] = affinity;
+        self.with_native(fields)
+            .except(&[Binding, NodeName], "a Pod has no such field")
+    }
+
     /// Gives the task a claim that is bound to a volume with these fields.
     fn with_claim(mut self, volume: &str) -> Self {
         let both = r#""accessModes": ["ReadWriteOnce"], "storageClassName": """#;
@@ -201,7 +208,21 @@ matrix! {
             "delete r kind=reservations",
             "default/r",
         )
-        .refused(InsufficientResources);
+        .refused(InsufficientResources),
+        row("reservation r pool=p cpus=3 task=db", "reservation r pool=p cpus=3", "for task db")
+            .refused(RefusalCause::CapacityHeld);
+    RefusedReservation as refused_reservation:
+        row("reservation r pool=p cpus=3", "delete r kind=reservations", "that it refuses")
+            .with_reservation_affinity(json!({ "except": ["r"] }))
+            .refused(AgentUnsuitable);
+    OutsideReservation as outside_reservation:
+        row("", "reservation r pool=p cpus=2", "its reservation default/r")
+            .with_reservation_affinity(json!({ "only": "r" }))
+            .refused(AgentUnsuitable);
+    ReservationFull as reservation_full:
+        row("reservation r pool=p cpus=2\npass 100\ntask x framework=sibling cpus=1", "finish x", "too little free in")
+            .with_reservation_affinity(json!({ "only": "r" }))
+            .refused(InsufficientResources);
     Held as held:
         row("pool q guarantees=cpus:2\ntask x framework=sibling cpus=1", "pool q", "guarantee")
             .refused(InsufficientResources);

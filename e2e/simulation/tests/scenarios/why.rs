@@ -177,3 +177,28 @@ fn a_gang_that_does_not_fit_names_the_agents_that_it_cannot_use() {
         r#""it can never start: the 3 tasks of its group do not fit on the agents together, even when those are empty; it cannot use n2: has the taint x:NoSchedule, which it does not tolerate""#,
     );
 }
+
+#[test]
+fn a_volume_that_waits_for_disk_is_not_hopeless() {
+    check(
+        "pool p
+         agent n1 cpus=4 disk=10Gi can=Mounts,PersistentVolumes
+         framework f pool=p
+         task filler framework=f disk=8Gi
+         pass 1000
+         volume v agent=n1 pool=p size=4Gi
+         volume vast agent=n1 pool=p size=40Gi
+         task t framework=f cpus=1 mounts=v
+         task u framework=f cpus=1 mounts=vast
+         pass 3000
+         show why
+         finish filler
+         pass 3000
+         show tasks",
+        "t: its volume v waits for 4Gi of disk on agent n1
+         u: it can never start: its volume vast needs 40Gi of disk, and agent n1 has 10Gi in total
+         filler Finished n1
+         t Staging n1
+         u Pending -",
+    );
+}

@@ -147,7 +147,14 @@ impl TaskToBind {
             ..TaskStatus::default()
         });
         let ports = placement.allocation.resources.ports();
+        let reserved = match placement.reservation {
+            Some(source) if placement.reserved.is_empty() => {
+                BTreeMap::from([(source.to_owned(), placement.allocation.resources.to_list())])
+            }
+            Some(_) | None => placement.reserved.clone(),
+        };
         let reviewed = ReviewedTask {
+            reserved,
             task: Task {
                 metadata,
                 spec: self.spec,
@@ -208,10 +215,8 @@ pub(crate) fn bind(
     } else {
         offered.reservation.as_ref()
     };
-    let all = tasks
-        .into_iter()
-        .zip(&taken)
-        .zip(fit::reserved_parts(accepted, acceptance, &taken));
+    let parts = fit::reserved_parts(accepted, acceptance, &tasks, &taken);
+    let all = tasks.into_iter().zip(&taken).zip(parts);
     let bound = all.map(|((task, allocation), reserved)| {
         let only = if reserved.len() == 1 {
             reserved.keys().next()

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::{Acceptance, Conversion, GROUP, OfferSpec, Reservation, VolumeObject};
+use manifests::kinds::{
+    Acceptance, AcceptedTask, Conversion, GROUP, OfferSpec, Reservation, VolumeObject,
+};
 use manifests::resources::{DISK, Milli, Resources};
 use objects::status::StatusCause;
 use objects::{keys, object};
@@ -68,7 +70,7 @@ pub(super) fn apply(
     offered.reservable = sum(&offered.reservable, &converted.freed);
     for (n, conversion) in acceptance.conversions.iter().enumerate() {
         let generation = match conversion.kind.as_str() {
-            "Reservation" => offered.bind_reservation(&conversion.name),
+            "Reservation" => offered.bind_reservation(&conversion.name, &acceptance.tasks),
             "Volume" => offered.allocate_volume(&conversion.name, &mut converted.taken),
             _ => None,
         };
@@ -96,7 +98,7 @@ pub(super) fn apply(
         Some(source) => Err(StatusCause::invalid(
             "tasks",
             &json!(source),
-            "the offers have no such reservation",
+            "the offers have no such reservation, or it belongs to another task",
         )),
         None => Ok(converted),
     }
@@ -181,7 +183,7 @@ impl<'a> OfferedObjects<'a> {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
-    fn bind_reservation(&mut self, name: &str) -> Option<i64> {
+    fn bind_reservation(&mut self, name: &str, tasks: &[AcceptedTask]) -> Option<i64> {
         let (before, after) = self.written::<Reservation>("reservations", name)?;
         let Reservation { metadata, spec, .. } = after?;
         let agents = [self.agent.clone()];
@@ -201,7 +203,17 @@ impl<'a> OfferedObjects<'a> {
         if !is_simple || !self.is_within(&spec.pool) || !self.reservable.contains(&growth) {
             return None;
         }
-        self.sources.insert(format!("{}/{name}", self.namespace));
+
+        // The allocator has not seen this reservation yet, so it cannot keep other tasks out.
+        let source = format!("{}/{name}", self.namespace);
+        let is_barred = |task: &AcceptedTask| {
+            let new_name = task.metadata.as_ref().and_then(|new| new.name.as_ref());
+            task.reserved.contains_key(&source)
+                && task.name.as_ref().or(new_name) != spec.task.as_ref()
+        };
+        if spec.task.is_none() || spec.lend || !tasks.iter().any(is_barred) {
+            self.sources.insert(source);
+        }
         let status = json!({"phase": "Bound", "bound": 1, "agents": agents});
         self.patch_status("reservations", name, &status)?;
         metadata.generation

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::accept::AcceptRefusal;
+use manifests::accept::{AcceptRefusal, check_reservation};
 use manifests::kinds::{Acceptance, OfferSpec, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::{self, TaskAllocation};
@@ -50,10 +50,11 @@ pub(super) fn offered_total(
 }
 
 /// Returns what each reservation provides for each task: as the request says, or else the reserved
-/// resources first. Offers of one source need no parts.
+/// resources that it may use first. Offers of one source need no parts.
 pub(super) fn reserved_parts(
     accepted: &AcceptedOffers<'_>,
     acceptance: &Acceptance,
+    tasks: &[TaskToBind],
     taken: &[TaskAllocation],
 ) -> Vec<BTreeMap<String, ResourceList>> {
     let mut parts = vec![BTreeMap::new(); taken.len()];
@@ -63,21 +64,38 @@ pub(super) fn reserved_parts(
     if !accepted.mixes_sources() || parts.iter().any(|reserved| !reserved.is_empty()) {
         return parts;
     }
-    let mut left = BTreeMap::<&String, Resources>::new();
-    for StoredOffer { spec, .. } in accepted.all() {
-        if let Some(reservation) = &spec.reservation {
-            let sum = left.entry(reservation).or_default();
-            *sum = sum.saturating_add(&spec.resources.exact().unwrap_or_default());
-        }
-    }
-    for (own, allocation) in parts.iter_mut().zip(taken) {
+    let reserved = accepted.all().filter_map(|StoredOffer { spec, .. }| {
+        let free = spec.resources.exact().unwrap_or_default();
+        Some((spec.reservation.as_ref()?, spec, free))
+    });
+    let mut left = Vec::from_iter(reserved);
+    // A task uses its own reservation before those that others could use.
+    left.sort_by_key(|(reservation, offer, _)| (offer.reserved_for.is_none(), *reservation));
+    let mut claims = Vec::from_iter(tasks.iter().zip(taken).zip(&mut parts));
+    // A task that runs only in one reservation has no other source, so it goes first.
+    claims.sort_by_key(|((task, _), _)| {
+        let affinity = task.spec.reservation_affinity.as_ref();
+        affinity.is_none_or(|affinity| affinity.only.is_none())
+    });
+
+    for ((task, allocation), own) in claims {
+        let id = (accepted.offer.namespace(), task.name());
         let mut needed = allocation.resources.clone();
-        for (reservation, free) in &mut left {
+        let mut sums = BTreeMap::<&String, Resources>::new();
+        for (reservation, offer, free) in &mut left {
             let part = Resources::min(&needed, free);
+            if part.is_zero() || check_reservation(offer, id, &task.spec).is_err() {
+                continue;
+            }
             needed = needed.saturating_sub(&part);
             *free = free.saturating_sub(&part);
-            own.extend((!part.is_zero()).then(|| ((*reservation).clone(), part.to_list())));
+            let sum = sums.entry(reservation).or_default();
+            *sum = sum.saturating_add(&part);
         }
+        own.extend(
+            sums.into_iter()
+                .map(|(key, sum)| (key.clone(), sum.to_list())),
+        );
     }
     parts
 }
@@ -277,6 +295,36 @@ mod tests {
             let refused = accept(&[stored(other)], Vec::new()).unwrap_err();
             assert_eq!(refused, [expected]);
         }
+    }
+
+    #[test]
+    fn a_task_takes_only_from_the_reservations_that_it_may_use() {
+        let reserved = |name: &str, owner: Option<&str>| {
+            let mut offer = offer(name, "a1", "");
+            offer["spec"]["reservation"] = format!("n/{name}").into();
+            offer["spec"]["reservedFor"] = owner.into();
+            stored(offer)
+        };
+        let mut picky = task("picky", "2", None);
+        picky["spec"]["reservationAffinity"] = json!({"only": "n/any"});
+        let accepted = AcceptedOffers {
+            converted: Default::default(),
+            terms: &BTreeMap::new(),
+            offer: &stored(offer("o", "a1", "1-2")),
+            additional: &[reserved("any", None), reserved("own", Some("db"))],
+            acceptor: "f",
+        };
+        let tasks = vec![task("backup", "2", None), task("db", "2", None), picky];
+        let now = "2026-01-01T00:00:00Z".parse().unwrap();
+        let bound = bind(&accepted, tasks, &|_| false, &Acceptance::default(), now).unwrap();
+
+        let sources = bound.tasks.iter().map(|task| &task["spec"]["reservation"]);
+        assert_eq!(
+            json!(Vec::from_iter(sources)),
+            json!([null, "n/own", "n/any"])
+        );
+        let reviewed = bound.reviewed.iter().flat_map(|task| task.reserved.keys());
+        assert_eq!(Vec::from_iter(reviewed), ["n/own", "n/any"]);
     }
 
     #[test]

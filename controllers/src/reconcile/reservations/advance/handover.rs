@@ -158,6 +158,8 @@ impl<'a> BookingFit<'a> {
             && task.has_process_status
             && !self.ends_in_time(task)
             && pool.is_some_and(|pool| successor.serves(pool, Some(&task.framework)))
+            && (task.shape)
+                .may_use_reservation(&successor.key, self.cluster.cache.kept_for(successor))
     }
 
     /// Returns the writes that move tasks into the reservation, which has started.

@@ -122,7 +122,7 @@ impl ObstacleCell<'_> {
     /// `refusal` is `None` if there was no offer.
     fn check_refusal(&self, refusal: Option<&FailureStatus>) -> CellResult {
         let expected = self.row.refusal.map(|cause| {
-            // No Mesos task is known to end in time, so its offer lacks the held capacity.
+            // No Mesos task is known to end in time, or to own a reservation, so its offer lacks the held capacity.
             let is_withheld = self.way == Mesos && cause == RefusalCause::CapacityHeld;
             if is_withheld {
                 RefusalCause::InsufficientResources.reason()

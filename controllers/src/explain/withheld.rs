@@ -1,0 +1,52 @@
+//! Computes a framework's `AgentsWithheld` condition: the agents that it is not offered because its last
+//! dropped launch would be dropped there again. `stoa why` prints it.
+
+use manifests::condition::{self, Condition};
+
+use super::notes;
+use crate::model::CachedFramework;
+use crate::reconcile::ReconcileContext;
+use crate::time::UnixMillis;
+use crate::txn;
+
+/// Type of the condition.
+const AGENTS_WITHHELD: &str = "AgentsWithheld";
+
+/// Sets the condition, or removes it if no agent is withheld. Returns whether that is a change.
+pub(crate) fn update_withheld_condition(
+    conditions: &mut Vec<Condition>,
+    cluster: &ReconcileContext<'_>,
+    framework: &CachedFramework,
+    now: UnixMillis,
+) -> bool {
+    let Some(message) = describe_withheld(cluster, framework, now) else {
+        let before = conditions.len();
+        conditions.retain(|condition| condition.kind != AGENTS_WITHHELD);
+        return conditions.len() < before;
+    };
+    let withheld = Condition {
+        kind: AGENTS_WITHHELD.to_owned(),
+        status: "True".to_owned(),
+        reason: Some("LaunchDropped".to_owned()),
+        message: Some(message),
+        last_transition_time: Some(txn::condition_time(now)),
+    };
+    condition::set(conditions, withheld)
+}
+
+fn describe_withheld(
+    cluster: &ReconcileContext<'_>,
+    framework: &CachedFramework,
+    now: UnixMillis,
+) -> Option<String> {
+    let state = (cluster.cache, &*cluster.ledger);
+    let (agents, until) = cluster.externals.withheld_agents(state, framework, now)?;
+    let (first, obstacle) = agents.first()?;
+    let names = notes::list(agents.iter().map(|(name, _)| name.to_string()).collect());
+    Some(format!(
+        "it gets no offers from {names} until {}, because its last dropped launch would be dropped \
+         there again: on {first}, {}",
+        txn::format_time(until),
+        obstacle.message()?
+    ))
+}
