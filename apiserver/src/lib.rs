@@ -85,7 +85,7 @@ pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use edge::snapshots::SnapshotSchedule;
-pub use engine::launch_review::{LaunchReviewer, ScoreSource};
+pub use engine::launch_review::{LaunchReviewer, ScoreRequest, ScoreSource};
 pub use heartbeats::Heartbeats;
 pub use leader_contact::LeaderContact;
 pub use members::quorum::{MemberVote, VoterCount};

@@ -21,6 +21,11 @@
 //! 4. The watch shows the tasks. The charge passes to them, and the tracker deletes the offer. An offer
 //!    that is declined or expires leaves a decline filter, and [`Demands`] learns from each outcome.
 //!
+//! # One choice
+//!
+//! 1. An external scheduler reads the scores (`core/scores.rs`), and names an agent for a pending task.
+//! 2. The task waits in the queue for that agent. From there on it is like a built-in one.
+//!
 //! # One preemption
 //!
 //! 1. A unit fits nowhere. If only idle offers are in a built-in task's way, the round places it anyway,
@@ -39,6 +44,7 @@
 mod accounts;
 mod agents;
 mod contention;
+mod displacement;
 mod externals;
 mod forecast;
 mod holds;
@@ -74,10 +80,11 @@ use crate::soft_holds::StarvationHolds;
 use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 
+pub(crate) use displacement::{DisplacementCost, Displacer};
 pub(crate) use externals::ExternalFrameworks;
 pub(crate) use forecast::{PlannedStart, StartForecast};
 pub(crate) use launch_check::{CheckedLaunch, LaunchChecker, LaunchObstacle};
-pub(crate) use offers::DeclineFilters;
+pub(crate) use offers::{DeclineFilters, describe_offer};
 pub(crate) use pending_bindings::PendingBindings;
 
 /// The allocator's in-memory state. A new leader rebuilds it from list requests.

@@ -16,6 +16,8 @@ mod write_results;
 use manifests::duration::Span;
 
 use self::heartbeats::HeartbeatInbox;
+use self::scores::ScoreCursors;
+pub use self::scores::ScoreScope;
 use crate::agent_groups::AgentGroupController;
 use crate::allocator::Allocator;
 use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
@@ -70,6 +72,7 @@ pub struct ControllerCore {
     explainer: Explainer,
     placeholder_explainer: Explainer,
     starts: ExpectedStarts,
+    score_cursors: ScoreCursors,
     heartbeats: HeartbeatInbox,
     recovery: RecoveryTracker,
     restore_gate: RestoreGate,
@@ -107,6 +110,7 @@ impl ControllerCore {
             explainer: Explainer::default(),
             placeholder_explainer: Explainer::for_placeholders(),
             starts: ExpectedStarts::default(),
+            score_cursors: ScoreCursors::default(),
             heartbeats: HeartbeatInbox::default(),
             recovery: RecoveryTracker::new(settings.epoch, agent_timeout),
             restore_gate: RestoreGate::new(agent_timeout),
@@ -350,10 +354,9 @@ impl ControllerCore {
         if !self.may_place() {
             return None;
         }
-        let leftover = self
-            .allocator
-            .has_freed_capacity()
-            .then_some(now + FREED_CAPACITY_DELAY);
+        let has_leftover =
+            self.allocator.has_freed_capacity() || !self.queue.unchecked_choosers.is_empty();
+        let leftover = has_leftover.then_some(now + FREED_CAPACITY_DELAY);
         [leftover, self.preemptor.next_wake()]
             .into_iter()
             .flatten()

@@ -247,6 +247,7 @@ impl<'a> DefragSearch<'a> {
             ports: &task.shape.ports,
             pool,
             pinned_agent: None,
+            chosen_agent: None,
             domain: None,
             failures: None,
             is_in_gang: task.group.is_some(),

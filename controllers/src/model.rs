@@ -50,7 +50,7 @@ pub(crate) use reservation::{CachedReservation, ReservationHold, ReservedParts};
 pub(crate) use shape::{
     ClaimLocation, ClaimRule, CsiClaim, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
 };
-pub use task::{CachedPodSettings, CachedTask};
+pub use task::{CachedChoice, CachedPodSettings, CachedTask};
 pub(crate) use task::{CachedRunTerms, MesosAckState, RequeueCause};
 pub(crate) use task_times::{BOOKING_LEAD, OFFER_LEAD, offer_limit, offer_stay};
 

@@ -58,6 +58,9 @@ pub(crate) struct PlacementRequest<'a> {
     pub framework: Option<&'a CachedFramework>,
     /// If set, the only agent allowed.
     pub pinned_agent: Option<&'a ObjectName>,
+    /// If set, the only agent that the tasks' external scheduler allows. It is no constraint of their
+    /// shape, because a topology spread counts only the agents that those allow.
+    pub chosen_agent: Option<&'a ObjectName>,
     /// If set, the domain that is tried for its gang.
     pub domain: Option<&'a TopologyDomain>,
     /// Where the tasks have failed recently.
@@ -290,6 +293,15 @@ pub(crate) fn check_suitability(
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
 ) -> Result<(), PlacementObstacle> {
+    // An accept replaces an earlier choice.
+    let is_elsewhere = request
+        .chosen_agent
+        .is_some_and(|chosen| *chosen != agent.name);
+    if is_elsewhere && request.offered.is_none() {
+        return Err(PlacementObstacle::NotOffered(
+            "is not the agent that its scheduler has chosen",
+        ));
+    }
     if request.pinned_agent.is_some_and(|pin| *pin != agent.name)
         || request.domain.is_some_and(|domain| !domain.contains(agent))
     {

@@ -39,7 +39,7 @@ pub use queries::QueuePosition;
 use rank::{QueueOrder, TaskRank};
 pub use unit::SchedulingUnit;
 
-use crate::model::{CachedTask, ObjectKey};
+use crate::model::{CachedChoice, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::time::UnixMillis;
 use crate::timer_queue::TimerQueue;
@@ -60,6 +60,8 @@ pub enum TaskClass {
     Gang(ObjectKey),
     /// Members of a running group that must stay on one agent.
     Pinned(ObjectKey, TaskClassId),
+    /// Independent tasks with the same request, for which their external scheduler has made the same choice.
+    Chosen(TaskClassId, Arc<CachedChoice>),
 }
 
 /// What tasks of one class have in common: a number for their request, and their priority if it
@@ -76,6 +78,8 @@ pub struct SchedulingQueue {
     parked: TimerQueue<ObjectKey>,
     /// The external frameworks that have got a pending task since `demand.rs` last took them.
     pub(crate) grown_externals: BTreeSet<ObjectKey>,
+    /// The external frameworks whose [`ClassDemand::Choosable`] classes the next round must check.
+    pub(crate) unchecked_choosers: BTreeSet<ObjectKey>,
     forming: FormingGroups,
     claimed: usize,
     /// Total resources of all agents, used to compare the requests of bidding tasks.
@@ -341,9 +345,13 @@ fn classify(cache: &ObjectCache, task: &CachedTask, order: QueueOrder) -> TaskCl
         request_id(task),
         if order.preempts() { task.priority } else { 0 },
     );
+    let independent = match &task.choice {
+        Some(choice) if order.is_external() => TaskClass::Chosen(id, Arc::clone(choice)),
+        Some(_) | None => TaskClass::Shape(id),
+    };
     if let Some((gang, _)) = task.group.as_ref().zip(task.gang_size()) {
         return match cache.missing_in_gang(task) {
-            Some(0) => TaskClass::Shape(id),
+            Some(0) => independent,
             Some(_) | None => TaskClass::Gang(gang.clone()),
         };
     }
@@ -362,7 +370,7 @@ fn classify(cache: &ObjectCache, task: &CachedTask, order: QueueOrder) -> TaskCl
         Some(group) if group.placement == GroupPlacement::SameAgent => {
             TaskClass::Pinned(group.key.clone(), id)
         }
-        Some(_) | None => TaskClass::Shape(id),
+        Some(_) | None => independent,
     }
 }
 
@@ -379,7 +387,7 @@ fn is_evicted_group(cache: &ObjectCache, group: &ObjectKey) -> bool {
 /// it is a placeholder or a movable service, and whether its request is invalid. Only short tasks may backfill or use an
 /// agent with upcoming maintenance, and only they and such services use booked capacity. A task with an
 /// invalid request would otherwise share a class with tasks that request nothing, and block them.
-fn request_id(task: &CachedTask) -> u64 {
+pub(crate) fn request_id(task: &CachedTask) -> u64 {
     // Fits in six bits, since a `u64` of milliseconds is less than 2^49 minutes.
     let length = |span: Option<Span>| {
         span.map_or(63, |span| {
@@ -417,4 +425,5 @@ fn same_class_and_rank(old: &CachedTask, new: &CachedTask) -> bool {
         && old.gang_size() == new.gang_size()
         && old.attempt == new.attempt
         && old.not_before == new.not_before
+        && old.choice == new.choice
 }

@@ -171,7 +171,9 @@ impl Authorizer {
         if user.is_in(AUTHENTICATED) && is_self_service(request) {
             return Some(AllowReason::HardWired);
         }
-        match self.roles().allow(user, request) {
+        let roles = self.roles();
+        let as_accept = || roles.allow(user, &choice_as_accept(request)?);
+        match roles.allow(user, request).or_else(as_accept) {
             Some(by) => Some(AllowReason::Granted(Arc::clone(by))),
             None => self
                 .gets_own_pool(user, request)
@@ -430,6 +432,18 @@ fn forbidden_error(user: &User, request: &RequestAttributes, note: &str) -> Stat
         &request.name,
         &text,
     )
+}
+
+/// A choice launches a task as an accept does, so the roles of existing schedulers cover it. Returns that
+/// accept, or `None` for any other request.
+fn choice_as_accept(request: &RequestAttributes) -> Option<RequestAttributes> {
+    let target = (&*request.group, &*request.resource, &*request.subresource);
+    (target == (manifests::kinds::GROUP, "tasks", "choice")).then(|| RequestAttributes {
+        resource: "offers".to_owned(),
+        subresource: "accept".to_owned(),
+        name: String::new(),
+        ..request.clone()
+    })
 }
 
 #[cfg(test)]

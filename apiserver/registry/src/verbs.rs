@@ -158,6 +158,7 @@ fn dispatch(
             pod_binding::bind(staged, write, context)
         }
         (WriteAction::Create, "binding") => accept::binding::bind(staged, write, context),
+        (WriteAction::Create, "choice") => accept::choice::choose(staged, write, context),
         (WriteAction::Create, "decline") => accept::decline(staged, write, context),
         (WriteAction::Update | WriteAction::Patch(_), "scale") => {
             scale::write(staged, write, context)

@@ -15,14 +15,49 @@ use super::write::{ReplanReason, WriteJob};
 /// These distinguish a review and a request for scores from the other requests to the leader.
 const PREFIX: &[u8] = b"review ";
 const SCORES_PREFIX: &[u8] = b"scores ";
+const ALL_SCORES_PREFIX: &[u8] = b"all-scores ";
 
 /// Passes a review to the allocator of this process.
 pub type LaunchReviewer =
     Box<dyn Fn(LaunchReview) -> BoxFuture<'static, LaunchVerdict> + Send + Sync>;
 
-/// Requests the scores of the framework with this namespace and name from the allocator of this process.
+/// Passes a request for scores to the allocator of this process.
 pub type ScoreSource =
-    Box<dyn Fn(&str, &str) -> BoxFuture<'static, Option<PlacementScores>> + Send + Sync>;
+    Box<dyn Fn(ScoreRequest<'_>) -> BoxFuture<'static, Option<PlacementScores>> + Send + Sync>;
+
+/// A request for the scores of a framework.
+#[derive(Clone, Copy, Debug)]
+pub struct ScoreRequest<'a> {
+    /// The framework's namespace.
+    pub namespace: &'a str,
+    /// The framework's name.
+    pub name: &'a str,
+    /// Whether the scores cover all agents with free capacity, and not only those of its offers.
+    pub all_agents: bool,
+}
+
+impl<'a> ScoreRequest<'a> {
+    fn encode(self) -> Bytes {
+        let prefix = if self.all_agents {
+            ALL_SCORES_PREFIX
+        } else {
+            SCORES_PREFIX
+        };
+        let key = format!("{}/{}", self.namespace, self.name);
+        [prefix, key.as_bytes()].concat().into()
+    }
+
+    fn decode(payload: &'a [u8]) -> Option<Self> {
+        let of_all = payload.strip_prefix(ALL_SCORES_PREFIX);
+        let key = of_all.or_else(|| payload.strip_prefix(SCORES_PREFIX))?;
+        let (namespace, name) = str::from_utf8(key).ok()?.split_once('/')?;
+        Some(Self {
+            namespace,
+            name,
+            all_agents: of_all.is_some(),
+        })
+    }
+}
 
 /// This server's connection to its allocator. Clones share it.
 #[derive(Clone, Default)]
@@ -41,9 +76,8 @@ impl LocalAllocator {
 
     /// Responds to another replica. Returns `None` if the request is not for the allocator.
     pub(crate) fn serve(&self, payload: &[u8]) -> Option<BoxFuture<'static, Bytes>> {
-        if let Some(key) = payload.strip_prefix(SCORES_PREFIX) {
-            let (namespace, name) = str::from_utf8(key).ok()?.split_once('/')?;
-            let pending = self.0.get().map(|(_, source)| source(namespace, name))?;
+        if let Some(request) = ScoreRequest::decode(payload) {
+            let pending = self.0.get().map(|(_, source)| source(request))?;
             let encode = |scores| serde_json::to_vec(&scores).ok();
             return Some(Box::pin(async move {
                 pending.await.and_then(encode).unwrap_or_default().into()
@@ -72,12 +106,19 @@ impl ApiEngine {
     ///
     /// # Errors
     /// 503 without an allocator that has them.
-    pub(crate) async fn scores(&self, namespace: &str, name: &str) -> Result<Bytes, StatusError> {
-        let payload = [SCORES_PREFIX, format!("{namespace}/{name}").as_bytes()].concat();
-        let response = self.store.call_leader(payload.into()).await?;
+    pub(crate) async fn scores(&self, request: ScoreRequest<'_>) -> Result<Bytes, StatusError> {
+        let mut response = self.store.call_leader(request.encode()).await?;
+        // A leader of release 0.4.0 scores only offers.
+        if response.is_empty() && request.all_agents {
+            let of_offers = ScoreRequest {
+                all_agents: false,
+                ..request
+            };
+            response = self.store.call_leader(of_offers.encode()).await?;
+        }
         if response.is_empty() {
             return Err(StatusError::unavailable(
-                "the leader's allocator is starting, or is of release 0.3.0",
+                "the leader's allocator has no scores yet; try again",
             ));
         }
         Ok(response)

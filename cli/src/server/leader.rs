@@ -1,5 +1,6 @@
 //! Runs the controllers while this replica is the leader, and restarts them if they fail.
 
+use controllers::core::ScoreScope;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,14 @@ pub(super) async fn run_controllers(
     let scores = options.reviews.clone();
     handle.connect_allocator(
         Box::new(move |review| reviews.review(review)),
-        Box::new(move |namespace, name| scores.score(namespace, name)),
+        Box::new(move |request| {
+            let scope = if request.all_agents {
+                ScoreScope::AllAgents
+            } else {
+                ScoreScope::Offers
+            };
+            scores.score(request.namespace, request.name, scope)
+        }),
     );
     let mut leadership = handle.leadership();
     let mut last_epoch = None;

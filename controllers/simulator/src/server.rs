@@ -138,6 +138,7 @@ impl ServerModel {
                 let binding: ModelBinding<'_> = codec::from_value(body).map_err(invalid)?;
                 self.bind(&key, task, &binding, &|spec| binding.allocation(spec))?;
             }
+            (TransactionVerb::Create, Some("choice")) => self.choose(&key, body)?,
             (TransactionVerb::Create, Some("decline")) => offers::decline(self, &key, body)?,
             (TransactionVerb::Update, None) => {
                 check_preconditions(&self.require(resource, &key)?, &body["metadata"])?;

@@ -152,7 +152,7 @@ impl ExternalFrameworks {
             let Some(framework) = cache.frameworks.get(key) else {
                 continue;
             };
-            if !self.is_eligible(framework) {
+            if !self.is_eligible(framework) || !framework.wants_grants() {
                 continue;
             }
             for pool in framework.unsuppressed_pools() {

@@ -29,6 +29,7 @@ use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 pub(super) use assumed_launches::AssumedLaunch;
+pub(crate) use draft::describe_offer;
 pub(crate) use filters::DeclineFilters;
 pub(super) use task_slots::{cpus_of, task_cpus};
 

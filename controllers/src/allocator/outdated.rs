@@ -73,6 +73,7 @@ pub(super) fn by_framework(
         Some(new) if !new.meta.deleting && offer_settings(new) == offer_settings(old) => {
             if new.can_receive_offers() == old.can_receive_offers()
                 && new.unsuppressed_pools().eq(old.unsuppressed_pools())
+                && new.demand.chooses_agents == old.demand.chooses_agents
             {
                 return Vec::new();
             }
@@ -92,6 +93,10 @@ pub(super) fn by_framework(
 }
 
 fn may_keep(framework: &CachedFramework, offer: &TrackedOffer) -> bool {
+    // A scheduler that chooses agents needs only an offer that is the turn of a task.
+    if framework.demand.chooses_agents && !offer.is_protected {
+        return false;
+    }
     if framework
         .unsuppressed_pools()
         .any(|pool| *pool == offer.pool)

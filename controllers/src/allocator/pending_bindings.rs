@@ -15,7 +15,7 @@ use manifests::resources::Resources;
 use super::accounts::Accounts;
 use crate::effect::{QueuedWrite, WriteLane, WriteOutcome, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
-use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
+use crate::model::{CachedChoice, CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::soft_holds::{ExpectedRun, StartEstimate};
 use crate::time::UnixMillis;
@@ -51,6 +51,8 @@ pub struct PendingBinding {
     attempt: u32,
     /// The id of the shape that was placed.
     shape_id: u64,
+    /// The choice of the task's external scheduler that it follows, if any.
+    choice: Option<Arc<CachedChoice>>,
     /// Whether a Pod address is charged too.
     has_address: bool,
     /// How often the binding was sent again after a conflict.
@@ -72,6 +74,7 @@ impl PendingBinding {
             displaced: Vec::new(),
             attempt: task.attempt,
             shape_id: task.shape.id,
+            choice: task.choice.clone(),
             has_address: task.has_address(),
             resends: 0,
             sent_version: task.meta.version,
@@ -333,6 +336,7 @@ impl PendingBindings {
             pending.sent_version = task.meta.version;
             let is_valid = task.is_pending()
                 && task.shape.id == pending.shape_id
+                && task.choice == pending.choice
                 && accounts.ledger.account(&pending.target.agent).is_open();
             (is_valid && pending.resends <= RESENDS_MAX).then(|| Arc::clone(task))
         });

@@ -11,6 +11,7 @@
 
 mod backfill;
 mod binding;
+mod choices;
 mod displace;
 mod gang;
 mod grant;
@@ -140,6 +141,7 @@ impl<'a> AllocationRound<'a> {
             }
         }
 
+        self.check_choosable();
         self.fill();
         self.complete_guessed_offers();
         if self.has_externals && self.created_offers.is_empty() {
@@ -181,8 +183,8 @@ impl<'a> AllocationRound<'a> {
         while let Some((key, pool)) =
             self.next_framework(|key, pool| placing.get(key) == Some(pool))
         {
-            let framework = self.servable_framework(&key, &pool);
             let is_placing = placing.get(&key) == Some(&pool);
+            let framework = self.servable_framework(&key, &pool, is_placing);
             let stays_active = match framework {
                 // The round's task budget is used up. Stop the round, or later frameworks would
                 // take the resources that this framework needs.
@@ -197,9 +199,9 @@ impl<'a> AllocationRound<'a> {
                         placing.remove(&key);
                     }
                     // An external framework goes on to get offers for tasks that are not known.
-                    wants_more || self.gets_offers(&framework)
+                    wants_more || self.gets_grants(&framework)
                 }
-                Some(framework) if !self.gets_offers(&framework) => false,
+                Some(framework) if !self.gets_grants(&framework) => false,
                 // No unit is left to place and every agent is full, so the other frameworks need
                 // not be visited.
                 Some(_)
@@ -254,9 +256,10 @@ impl<'a> AllocationRound<'a> {
         &self,
         key: &ObjectKey,
         pool: &ObjectName,
+        is_placing: bool,
     ) -> Option<Arc<CachedFramework>> {
         let framework = self.cache.queued_framework(key)?;
-        let is_servable = framework.unsuppressed_pools().any(|open| open == pool)
+        let is_servable = (is_placing || framework.unsuppressed_pools().any(|open| open == pool))
             && self.cache.usable_pool(framework, pool).is_some()
             && self.allocator.externals.is_eligible(framework);
         is_servable.then(|| Arc::clone(framework))
@@ -293,6 +296,10 @@ impl<'a> AllocationRound<'a> {
     /// external scheduler launches its waiting tasks, and nothing else.
     fn gets_offers(&self, framework: &CachedFramework) -> bool {
         framework.scheduler == Scheduler::External && self.allocator.forecast.is_none()
+    }
+
+    fn gets_grants(&self, framework: &CachedFramework) -> bool {
+        self.gets_offers(framework) && framework.wants_grants()
     }
 
     /// Whether the external framework gets only what queued work leaves. A framework that lets its
@@ -341,7 +348,10 @@ impl<'a> AllocationRound<'a> {
             .cache
             .queued_framework(key)
             .filter(|framework| self.allocator.externals.is_eligible(framework))?;
-        let mut pools = framework.unsuppressed_pools();
+        // Tasks whose agents are chosen need no offers, so they are placed in suppressed pools too.
+        let binds_choices = framework.scheduler == Scheduler::External && !framework.has_ended();
+        let for_choices = framework.all_pools().filter(|_| binds_choices);
+        let mut pools = framework.unsuppressed_pools().chain(for_choices);
         pools
             .find(|pool| self.cache.usable_pool(framework, pool).is_some())
             .cloned()
@@ -367,6 +377,7 @@ impl<'a> AllocationRound<'a> {
             .filter(|framework| self.allocator.externals.is_eligible(framework))
             .ok_or(BindFailure::Quota)?;
         let is_builtin = framework.scheduler == Scheduler::Builtin;
+        let is_chosen = nomination.unit.is_chosen();
 
         let mut tasks = Vec::new();
         for nominated in &nomination.unit.tasks {
@@ -377,7 +388,9 @@ impl<'a> AllocationRound<'a> {
             }
             // A binding needs the task's current version. An offer keeps the nominated size, which may
             // differ from the task's.
-            if is_builtin && let Some(current) = self.cache.tasks.get(&nominated.key) {
+            if (is_builtin || is_chosen)
+                && let Some(current) = self.cache.tasks.get(&nominated.key)
+            {
                 tasks.push(Arc::clone(current));
             } else {
                 tasks.push(Arc::clone(nominated));

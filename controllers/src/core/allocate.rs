@@ -27,7 +27,9 @@ impl ControllerCore {
         self.update_demands(now);
 
         let has_changes = self.allocator.poll_round_due() || self.preemptor.is_due(now);
-        let due = has_changes || self.queue.active_frameworks().next().is_some();
+        let due = has_changes
+            || self.queue.active_frameworks().next().is_some()
+            || !self.queue.unchecked_choosers.is_empty();
         if due && self.may_place() {
             self.run_round(now);
             self.starts.invalidate(now);

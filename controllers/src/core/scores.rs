@@ -1,124 +1,171 @@
-//! Scores an external framework's pending tasks on its offers, with the built-in rules (decision 072).
+//! Scores an external framework's pending tasks with the built-in rules (decision 072): on its offers, and on
+//! the free capacity that it can choose.
+
+mod capacity;
+mod scorer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::accept::{AgentScore, CostStep, PlacementScores, ScoredTask};
+use manifests::accept::{PlacementScores, ScoredTask};
 use manifests::kinds::Scheduler;
 use manifests::resources::Resources;
 
+use self::capacity::ChoosableCapacity;
+use self::scorer::ClassScorer;
 use super::ControllerCore;
 use crate::allocator::CheckedLaunch;
-use crate::ledger::{AffinityViolation, PeerEffect};
-use crate::model::{CachedAgent, CachedTask, ObjectKey};
-use crate::placement::{
-    ColocatedRequest, HoldBypass, PlacementObstacle, agent_cost, check_fit, penalty_cost,
-};
-use crate::queue::SchedulingUnit;
-use crate::select::TaskSelector;
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
+use crate::queue::{SchedulingQueue, SchedulingUnit, request_id};
 use crate::time::UnixMillis;
 
-/// How many tasks a response lists. With [`CHECKS_MAX`], it keeps the allocator for milliseconds.
-const TASKS_MAX: usize = 4_096;
+/// How many tasks a response lists. Their names take about 0.5 MB.
+const TASKS_MAX: usize = 16_384;
 
-/// After this many pairs of a class and an agent, further classes are not scored.
-const CHECKS_MAX: usize = 8_192;
+/// After this many pairs of a class and an agent, further classes are not scored. Their scores take about 3 MB.
+const CHECKS_MAX: usize = 32_768;
 
-/// The state of one response.
-struct OfferScorer<'a> {
-    core: &'a ControllerCore,
-    now: UnixMillis,
-    selectors: Vec<TaskSelector>,
-    /// By the index of a selector and a domain; or without one, by agent.
-    counters: BTreeMap<(Option<usize>, String), usize>,
+/// However many classes there are, each is scored on this many agents: as many as the built-in scheduler compares.
+const AGENTS_MIN: usize = 256;
+
+/// The agents that scores cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScoreScope {
+    /// Those of the framework's offers.
+    Offers,
+    /// Also those on which it can choose free capacity.
+    AllAgents,
+}
+
+/// For each framework whose last response could not have all agents, the last one that it had.
+pub(super) type ScoreCursors = BTreeMap<ObjectKey, ObjectName>;
+
+/// Tasks that get the same scores.
+struct ScoreClass<'a> {
+    /// The first unit with such a task.
+    unit: &'a SchedulingUnit,
+    task: &'a Arc<CachedTask>,
+    /// The pools that may be charged, best first.
+    pools: Vec<ObjectName>,
 }
 
 impl ControllerCore {
     /// Returns the framework's scores, or `None` until all objects are known. A step must follow.
-    pub fn score_offers(
+    pub fn scores(
         &mut self,
-        framework: &ObjectKey,
+        key: &ObjectKey,
+        scope: ScoreScope,
         now: UnixMillis,
     ) -> Option<PlacementScores> {
         if !self.synced || !self.cache.is_complete() {
             return None;
         }
+        self.allocator.set_time(now);
         // The scheduler may notice the end of a backoff before the timer does.
         self.queue.unpark_due(&self.cache, now);
-        let offers = self.offers_by_agent(framework);
-        let mut scorer = OfferScorer {
-            core: self,
-            now,
-            selectors: Vec::new(),
-            counters: BTreeMap::new(),
+        let framework = self.cache.frameworks.get(key);
+        let Some(framework) = framework.filter(|known| known.scheduler == Scheduler::External)
+        else {
+            return Some(PlacementScores::default());
         };
-        let mut scores = PlacementScores::default();
-        let mut classes = BTreeMap::new();
-        for unit in self.first_units(framework) {
-            // The queue enlarges tasks to the smallest offer.
-            let tasks = unit
-                .tasks
-                .iter()
-                .filter_map(|task| self.cache.tasks.get(&task.key));
-            let scored = tasks.map(|task| {
-                let failures = self.cache.failures_of(task).map(std::ptr::from_ref);
-                let gang = (
-                    unit.tasks.len() > 1,
-                    unit.colocated,
-                    unit.pinned_agent.clone(),
-                );
-                let class = classes
-                    .entry((task.shape.id, failures, gang))
-                    .or_insert_with(|| {
-                        let index = scores.classes.len();
-                        (index * offers.len() < CHECKS_MAX).then(|| {
-                            scores
-                                .classes
-                                .push(scorer.score_class(&offers, &unit, task));
-                            index
-                        })
-                    });
-                ScoredTask {
-                    name: task.key.name.to_string(),
-                    class: *class,
-                }
-            });
-            scores.units.push(scored.collect());
+
+        let after = self.score_cursors.remove(key);
+        let (scores, last) = self.score_framework(framework, scope, after.as_ref(), now);
+        if let Some(last) = last {
+            let frameworks = &self.cache.frameworks;
+            self.score_cursors
+                .retain(|other, _| frameworks.get(other).is_some());
+            self.score_cursors.insert(key.clone(), last);
         }
         Some(scores)
     }
 
-    /// The classes take turns, so that many tasks that cannot start hide no others.
-    fn first_units(&self, framework: &ObjectKey) -> Vec<SchedulingUnit> {
-        let known = self.cache.frameworks.get(framework);
-        if known.is_none_or(|framework| framework.scheduler != Scheduler::External) {
-            return Vec::new();
+    /// Also returns the last agent, if the scores have only a part of them. That part starts `after` this one.
+    fn score_framework(
+        &self,
+        framework: &CachedFramework,
+        scope: ScoreScope,
+        after: Option<&ObjectName>,
+        now: UnixMillis,
+    ) -> (PlacementScores, Option<ObjectName>) {
+        let units = self.units_to_score(&framework.key);
+        let (mut classes, mut listed) = self.classify(framework, &units);
+        let offers = self.offers_by_agent(&framework.key);
+        let mut capacity = (scope == ScoreScope::AllAgents).then(|| {
+            let agents_max = (CHECKS_MAX / classes.len().max(1)).max(AGENTS_MIN);
+            ChoosableCapacity::find((self, now), framework, &classes, agents_max, after)
+        });
+
+        let agent_count = offers.len() + capacity.as_ref().map_or(0, ChoosableCapacity::len);
+        classes.truncate(CHECKS_MAX.div_ceil(agent_count.max(1)));
+        for task in listed.iter_mut().flatten() {
+            task.class.take_if(|index| *index >= classes.len());
         }
-        let classes = self
-            .queue
-            .pending_classes(framework)
-            .into_iter()
-            .take(TASKS_MAX);
-        let mut classes = Vec::from_iter(
-            classes.map(|class| self.queue.all_units(&self.cache, framework, class)),
-        );
-        let mut units = Vec::new();
-        let mut count = 0;
-        while !classes.is_empty() {
-            classes.retain_mut(|class| {
-                if count >= TASKS_MAX {
-                    return false;
+
+        let mut scorer = ClassScorer::new(self, now);
+        let by_class = classes.iter().map(|class| {
+            let mut by_agent = scorer.score_offers(&offers, class);
+            if let Some(capacity) = &mut capacity {
+                capacity.score(&mut scorer, class, &mut by_agent);
+            }
+            by_agent
+        });
+        let mut scores = PlacementScores {
+            units: listed,
+            classes: by_class.collect(),
+            ..PlacementScores::default()
+        };
+        let Some(capacity) = capacity else {
+            return (scores, None);
+        };
+        scores.headroom = capacity.headroom(&classes);
+        scores.capacity = Some(capacity.describe());
+        (scores, capacity.last_agent())
+    }
+
+    /// Returns the framework's units in order, as the scheduler sees them when it decides again.
+    fn units_to_score(&self, framework: &ObjectKey) -> Vec<SchedulingUnit> {
+        let mut units = self.queue.ordered_units(&self.cache, framework, TASKS_MAX);
+        // The queue enlarges tasks to the smallest offer.
+        for task in units.iter_mut().flat_map(|unit| &mut unit.tasks) {
+            if let Some(stored) = self.cache.tasks.get(&task.key) {
+                *task = Arc::clone(stored);
+            }
+        }
+        Vec::from_iter(units.into_iter().map(SchedulingUnit::without_choices))
+    }
+
+    /// Returns the classes in the order of their first tasks, and the tasks of each unit with their class.
+    fn classify<'a>(
+        &self,
+        framework: &CachedFramework,
+        units: &'a [SchedulingUnit],
+    ) -> (Vec<ScoreClass<'a>>, Vec<Vec<ScoredTask>>) {
+        let shares = self.allocator.shares();
+        let total = self.allocator.ledger().total();
+        let mut classes = Vec::new();
+        let mut indexes = BTreeMap::new();
+        let mut listed = Vec::new();
+        for unit in units {
+            let pools =
+                SchedulingQueue::candidate_pools(&self.cache, shares, total, framework, unit);
+            let gang = (unit.tasks.len() > 1, unit.colocated, &unit.pinned_agent);
+            let tasks = unit.tasks.iter().map(|task| {
+                let failures = self.cache.failures_of(task).map(std::ptr::from_ref);
+                let key = (request_id(task), failures, gang, pools.clone());
+                let index = *indexes.entry(key).or_insert_with(|| {
+                    let pools = pools.clone();
+                    classes.push(ScoreClass { unit, task, pools });
+                    classes.len() - 1
+                });
+                ScoredTask {
+                    name: task.key.name.to_string(),
+                    class: Some(index),
                 }
-                let Some(unit) = class.next() else {
-                    return false;
-                };
-                count += unit.tasks.len();
-                units.push(unit);
-                true
             });
+            listed.push(tasks.collect());
         }
-        units.sort_by_key(|unit| unit.tasks.first().map(|task| task.queued_us));
-        units
+        (classes, listed)
     }
 
     /// Returns the open offers of each agent and pool, as one accept would combine them.
@@ -140,115 +187,5 @@ impl ControllerCore {
             Some(launch)
         });
         launches.collect()
-    }
-}
-
-impl OfferScorer<'_> {
-    fn score_class(
-        &mut self,
-        offers: &[CheckedLaunch],
-        unit: &SchedulingUnit,
-        task: &Arc<CachedTask>,
-    ) -> BTreeMap<String, AgentScore> {
-        let mut by_agent = BTreeMap::<String, AgentScore>::new();
-        for launch in offers {
-            let agent = &*launch.agent.name;
-            // An agent may suit the task in only one of the framework's pools.
-            if by_agent
-                .get(agent)
-                .is_none_or(|score| score.refusal.is_some())
-            {
-                by_agent.extend(
-                    self.score(launch, unit, task)
-                        .map(|score| (agent.to_owned(), score)),
-                );
-            }
-        }
-        by_agent
-    }
-
-    fn score(
-        &mut self,
-        launch: &CheckedLaunch,
-        unit: &SchedulingUnit,
-        task: &Arc<CachedTask>,
-    ) -> Option<AgentScore> {
-        let ControllerCore {
-            cache, allocator, ..
-        } = self.core;
-        let agent = &launch.agent;
-        let account = allocator.ledger().account(&agent.name);
-        let member = ColocatedRequest::new(vec![task], unit.pinned_agent.as_ref())?;
-        let mut request = member.placement(cache, &launch.pool, HoldBypass::NONE);
-        request.offered = Some(&launch.capacity);
-        request.is_in_gang &= !unit.colocated;
-        request.expected_duration = None;
-        let mut score = AgentScore::default();
-        match check_fit(cache, agent, account, &request, self.now) {
-            Ok(_) => {}
-            // These may hold once the others of the gang are placed, so the agent is only the last choice.
-            Err(PlacementObstacle::InterTaskAffinity(
-                AffinityViolation::AffinityUnmet(..) | AffinityViolation::MaxSkewExceeded { .. },
-            )) if unit.tasks.len() > 1 => score.cost = penalty_cost(PeerEffect::REQUIRED_WEIGHT),
-            Err(found) => {
-                let obstacle = launch.obstacle(account, &request, found);
-                let namespace = &task.key.namespace;
-                score.refusal = Some(
-                    self.core
-                        .describe_refusal(agent, namespace, "the task", &obstacle),
-                );
-            }
-        }
-        let (cost, load) = agent_cost((cache, allocator.ledger()), agent, &request, self.now);
-        score.cost += cost;
-        score.steps.push(CostStep {
-            counter: self.counter(None, agent.name.to_string()),
-            cost: load,
-            exclusive: false,
-        });
-        score.domain = unit.colocated.then(|| agent.name.to_string());
-        self.add_peer_effects(&mut score, agent, task);
-        Some(score)
-    }
-
-    fn add_peer_effects(&mut self, score: &mut AgentScore, agent: &CachedAgent, task: &CachedTask) {
-        let ControllerCore {
-            cache, allocator, ..
-        } = self.core;
-        allocator
-            .ledger()
-            .with_topology_counts(cache, &task.shape, |counts| {
-                for (selector, domain, effect) in counts.peer_effects(agent) {
-                    let (penalty, exclusive) = match effect {
-                        PeerEffect::Confines => {
-                            score.domain.get_or_insert(domain);
-                            continue;
-                        }
-                        PeerEffect::Excludes => (0, true),
-                        PeerEffect::Penalty(penalty) => (penalty, false),
-                    };
-                    score.steps.push(CostStep {
-                        counter: self.counter(Some(selector), domain),
-                        cost: penalty_cost(penalty),
-                        exclusive,
-                    });
-                }
-            });
-    }
-
-    fn counter(&mut self, selector: Option<&TaskSelector>, domain: String) -> usize {
-        let index = selector.map(|selector| {
-            // Tasks with equal selectors are close together in the queue.
-            let mut recent = self.selectors.iter().enumerate().rev().take(64);
-            let known = recent
-                .find(|(_, known)| *known == selector)
-                .map(|(at, _)| at);
-            known.unwrap_or_else(|| {
-                self.selectors.push(selector.clone());
-                self.selectors.len() - 1
-            })
-        });
-        let next = self.counters.len();
-        *self.counters.entry((index, domain)).or_insert(next)
     }
 }

@@ -93,7 +93,9 @@ pub(super) fn wanted(
     let pending = inference.pending(demand.next_class);
     let stated = match pending {
         Some(_) => Some((DemandSource::Pending, Vec::new())),
-        None if inference.pools.is_empty() => return Wanted::default(),
+        None if inference.pools.is_empty() || !framework.wants_grants() => {
+            return Wanted::default();
+        }
         None => inference.stated(),
     };
     let is_stated = stated.is_some();

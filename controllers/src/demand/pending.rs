@@ -1,5 +1,6 @@
 //! Decides how many of an external framework's pending tasks wait for capacity. A task does not while an
 //! outstanding offer fits it, after such an offer was declined, or while the framework wants no offers.
+//! Nor does it while its scheduler can choose free capacity for it (`allocator/round/choices.rs`).
 
 use std::sync::Arc;
 
@@ -55,10 +56,6 @@ impl Inference<'_> {
     }
 
     fn class_demand(&mut self, class: &TaskClass) -> ClassDemand {
-        if self.pools.is_empty() {
-            return ClassDemand::Units(0);
-        }
-
         let view = self.view;
         let framework = self.framework;
         let mut units = view
@@ -68,6 +65,14 @@ impl Inference<'_> {
         let Some(first) = units.peek().cloned() else {
             return ClassDemand::Units(0);
         };
+        // A gang whose agents are all chosen waits like a built-in one, whatever offers the framework wants.
+        if first.is_chosen() {
+            return ClassDemand::Units(1);
+        }
+        if self.pools.is_empty() {
+            return ClassDemand::Units(0);
+        }
+
         let pools = SchedulingQueue::candidate_pools(
             view.cache,
             view.shares,
@@ -93,11 +98,17 @@ impl Inference<'_> {
         if self.is_paused(&first, true) {
             return ClassDemand::Declined;
         }
-        ClassDemand::Units(if self.may_be_offered(&first) {
-            uncovered
-        } else {
-            0
-        })
+        if !self.may_be_offered(&first) {
+            return ClassDemand::Units(0);
+        }
+
+        // A class that already waits keeps its turn. Otherwise others would take freed capacity before
+        // its scheduler could choose it.
+        let is_waiting = view.queue.demand(&framework.key, class).count() > 0;
+        if framework.demand.chooses_agents && !is_waiting {
+            return ClassDemand::Choosable(uncovered);
+        }
+        ClassDemand::Units(uncovered)
     }
 }
 
@@ -141,6 +152,9 @@ impl OwnerDemand {
         let mut has_changed = queue.set_backoff(owner, !may_preempt);
         for (class, demand) in &pending.classes {
             has_changed |= queue.set_demand(owner, class, *demand);
+            if matches!(demand, ClassDemand::Choosable(_)) {
+                queue.unchecked_choosers.insert(owner.clone());
+            }
         }
         if has_changed {
             preemptor.forget_failures(owner);

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::core::ControllerCore;
+use crate::core::{ControllerCore, ScoreScope};
 use crate::model::ObjectKey;
 use crate::time::UnixMillis;
 
@@ -40,13 +40,14 @@ impl ReviewInbox {
         &self,
         namespace: &str,
         name: &str,
+        scope: ScoreScope,
     ) -> BoxFuture<'static, Option<PlacementScores>> {
         let key = ObjectKey::new(namespace, name);
         let inbox = self.clone();
         Box::pin(async move {
             let _turn = Arc::clone(&inbox.scoring).lock_owned().await;
             inbox
-                .call(move |core, now| core.score_offers(&key, now))
+                .call(move |core, now| core.scores(&key, scope, now))
                 .await?
         })
     }

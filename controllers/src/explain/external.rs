@@ -20,6 +20,11 @@ pub(super) fn explain_scheduler(
         ("has no running scheduler", "a scheduler to start")
     } else if framework.unsuppressed_pools().next().is_none() {
         ("has suppressed offers", "its scheduler to revive offers")
+    } else if matches!(demand, ClassDemand::Choosable(_)) {
+        (
+            "can choose free capacity that fits it, and has not launched it",
+            "its scheduler to choose an agent",
+        )
     } else if demand == ClassDemand::Offered {
         (
             "was offered capacity that fits it, and has not launched it",

@@ -44,6 +44,7 @@ pub(crate) fn offered_condition(
                 demands.explanation(&framework.key)?.summary.clone(),
             ))
         })
+        .or_else(|| chooses_agents(framework))
         .or_else(|| all_declined(cache, ledger, filters, framework, now));
     let (status, reason, message) = match obstacle {
         Some((reason, message)) => ("False", reason, Some(message)),
@@ -87,10 +88,17 @@ fn obstacle(framework: &CachedFramework) -> Option<ReasonAndMessage> {
         );
         return Some(("TotalTooSmall", text));
     }
-    framework.demand.suppressed.then(|| {
+    let demand = &framework.demand;
+    (demand.suppressed && !demand.chooses_agents).then(|| {
         let text = "it has suppressed offers (`spec.demand.suppressed`)";
         ("Suppressed", text.to_owned())
     })
+}
+
+fn chooses_agents(framework: &CachedFramework) -> Option<ReasonAndMessage> {
+    let text = "it has suppressed offers, because its scheduler chooses among all agents";
+    let chooses = framework.demand.chooses_agents;
+    chooses.then(|| ("Suppressed", text.to_owned()))
 }
 
 /// Describes the pools for which the framework receives no offers.

@@ -150,6 +150,9 @@ pub(super) fn precheck(
     if let Some(explanation) = missing {
         return Precheck::explained(explanation);
     }
+    if unit.is_chosen() {
+        return prepare_scan(view, cached, unit);
+    }
     match super::external::explain_scheduler(cached, queue.demand(framework, class)) {
         Some(explanation) => Precheck::explained(explanation),
         None => prepare_scan(view, cached, unit),
@@ -179,6 +182,16 @@ fn prepare_scan(
         return Precheck::explained(bid_too_low(cache, framework));
     };
     let Some(members) = unit.members(ledger.total()) else {
+        if unit
+            .clone()
+            .without_choices()
+            .members(ledger.total())
+            .is_some()
+        {
+            let text =
+                "tasks of its group must share an agent, but its scheduler has chosen several";
+            return Precheck::explained(single_cause(Cause::Group, text.to_owned(), None));
+        }
         let text = "tasks of its group must share an agent, but need the same port";
         return Precheck::explained(never(
             Cause::Group,

@@ -58,6 +58,9 @@ pub struct CachedFramework {
 pub struct OfferDemand {
     /// All offers are suppressed.
     pub suppressed: bool,
+    /// Offers are suppressed, except for pending tasks that have to compete for capacity. The scheduler
+    /// chooses agents for the others.
+    pub chooses_agents: bool,
     /// Pools for which offers are suppressed.
     pub suppressed_pools: BTreeSet<ObjectName>,
     /// Incremented whenever the framework revives offers.
@@ -153,11 +156,18 @@ impl CachedFramework {
         std::iter::once(&self.pool).chain(&self.pools)
     }
 
-    /// Returns the pools for which the framework currently wants offers.
+    /// Returns the pools for which the framework currently wants offers, if only for its pending tasks.
     pub(crate) fn unsuppressed_pools(&self) -> impl Iterator<Item = &ObjectName> {
-        let listens = self.can_receive_offers() && !self.demand.suppressed;
+        let wants_offers = !self.demand.suppressed || self.demand.chooses_agents;
+        let listens = self.can_receive_offers() && wants_offers;
         self.all_pools()
             .filter(move |pool| listens && !self.demand.suppressed_pools.contains(*pool))
+    }
+
+    /// Whether the framework is offered free resources for tasks that the allocator does not know.
+    #[must_use]
+    pub(crate) fn wants_grants(&self) -> bool {
+        self.scheduler == Scheduler::External && !self.demand.suppressed
     }
 
     /// Whether the framework can receive offers: it has not terminated and, if it uses the Mesos
@@ -234,6 +244,7 @@ impl OfferDemand {
         });
         Self {
             suppressed: demand.suppressed,
+            chooses_agents: demand.suppressed && demand.chooses_agents,
             suppressed_pools: suppressed.map(|pool| pool.as_str().into()).collect(),
             revived: demand.revived,
             tasks: demand.tasks.as_ref().map(DeclaredTasks::parse),

@@ -38,6 +38,8 @@ pub struct CachedTask {
     pub priority: i32,
     /// Whether the task waits instead of preempting.
     pub never_preempts: bool,
+    /// The agent that its external scheduler has chosen. Set only while the task is pending.
+    pub choice: Option<Arc<CachedChoice>>,
     /// Whether this is a placeholder whose size is a guess, so that a smaller one may do.
     pub is_guess: bool,
     /// The price that the task bids for its resources.
@@ -126,6 +128,17 @@ pub struct CachedTask {
     pub executor: Option<ObjectName>,
     /// Set only for the task of a Pod.
     pub pod: Option<Box<CachedPodSettings>>,
+}
+
+/// A parsed `status.choice`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CachedChoice {
+    /// The only agent that the task may be bound to.
+    pub agent: ObjectName,
+    /// The only pool that may be charged, if the scheduler has named one.
+    pub pool: Option<ObjectName>,
+    /// Whether tasks may be evicted for it.
+    pub may_preempt: bool,
 }
 
 /// What was decided about a run when it was bound.

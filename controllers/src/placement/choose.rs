@@ -150,7 +150,7 @@ pub(crate) fn agent_cost(
 
 /// Returns the agents that the request selects by name, or `None` if it allows any.
 fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>> {
-    if let Some(pin) = request.pinned_agent {
+    if let Some(pin) = request.pinned_agent.or(request.chosen_agent) {
         return Some(BTreeSet::from([pin.clone()]));
     }
     let mut constraints = request.constraints();

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use manifests::kinds::Scheduler;
 use manifests::ports::HostPortRequest;
 use manifests::resources::Resources;
 
@@ -24,7 +25,8 @@ pub(crate) struct ColocatedRequest<'a> {
 }
 
 impl<'a> ColocatedRequest<'a> {
-    /// Returns `None` if the tasks can never share an agent, because they need the same port.
+    /// Returns `None` if the tasks can never share an agent, because they need the same port, or their
+    /// scheduler has chosen different agents.
     pub(crate) fn new(
         tasks: Vec<&'a Arc<CachedTask>>,
         pinned_agent: Option<&'a ObjectName>,
@@ -32,6 +34,12 @@ impl<'a> ColocatedRequest<'a> {
         let first: &'a TaskShape = &tasks.first()?.shape;
         let mut resources = Cow::Borrowed(&first.resources);
         let mut ports = Cow::Borrowed(&first.ports);
+        let mut chosen = tasks.iter().filter_map(|task| task.choice.as_ref());
+        if let Some(one) = chosen.next()
+            && chosen.any(|other| other.agent != one.agent)
+        {
+            return None;
+        }
         for task in tasks.iter().skip(1) {
             resources = Cow::Owned(resources.checked_add(&task.shape.resources).ok()?);
             let twice = ports.fixed.intersection(&task.shape.ports.fixed);
@@ -57,7 +65,15 @@ impl<'a> ColocatedRequest<'a> {
             .tasks
             .first()
             .and_then(|task| cache.queued_framework(&task.framework));
+        // A choice is void once the framework has changed to the built-in scheduler.
+        let is_external =
+            framework.is_some_and(|framework| framework.scheduler == Scheduler::External);
         PlacementRequest {
+            chosen_agent: if is_external {
+                self.chosen_agent()
+            } else {
+                None
+            },
             framework: framework.map(Arc::as_ref),
             pool_tolerations: &pool.tolerations,
             shapes: self.shapes().collect(),
@@ -101,6 +117,7 @@ impl<'a> ColocatedRequest<'a> {
         self.shapes()
             .map(|shape| shape.id)
             .eq(other.shapes().map(|shape| shape.id))
+            && self.chosen_agent() == other.chosen_agent()
     }
 
     /// Whether a static port or an anti-affinity keeps the two requests on different agents.
@@ -127,6 +144,11 @@ impl<'a> ColocatedRequest<'a> {
         } else {
             format!("{resources}, {any}")
         }
+    }
+
+    fn chosen_agent(&self) -> Option<&ObjectName> {
+        let mut choices = self.tasks.iter().filter_map(|task| task.choice.as_ref());
+        Some(&choices.next()?.agent)
     }
 
     fn shapes(&self) -> impl Iterator<Item = &TaskShape> {

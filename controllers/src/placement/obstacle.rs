@@ -30,7 +30,7 @@ pub enum PlacementObstacle {
     MissingCsiDriver(String),
     /// The agent's attributes, features or taints do not suit the task.
     Infeasible(Infeasibility),
-    /// The external framework does not get offers from the agent. Holds the message.
+    /// The external framework does not get offers from the agent, or has chosen another. Holds the message.
     NotOffered(&'static str),
     /// The agent runs in another cluster, and the task must not. Holds the message.
     Borrowed(&'static str),

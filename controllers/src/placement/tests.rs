@@ -45,6 +45,7 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         pool_tolerations: &[],
         framework: None,
         pinned_agent: None,
+        chosen_agent: None,
         domain: None,
         failures: None,
         strategy,

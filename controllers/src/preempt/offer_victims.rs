@@ -358,8 +358,9 @@ impl<'a> UnitSearch<'_, 'a> {
                 .is_empty()
     }
 
+    /// Whether the unit's capacity becomes an offer.
     fn is_external(&self) -> bool {
-        self.framework.scheduler == Scheduler::External
+        self.framework.scheduler == Scheduler::External && !self.unit.is_chosen()
     }
 
     fn is_starved(&self) -> bool {

@@ -1,8 +1,6 @@
 //! Rescinds offers for blocked tasks after every round, without waiting for the next pass. Gangs and
 //! the placeholders of external frameworks are left to the passes, since their searches cost more.
 
-use manifests::kinds::Scheduler;
-
 use super::offer_victims::SearchResult;
 use super::{NoVictims, PreemptionContext, PreemptionPass, Preemptor};
 use crate::model::ObjectKey;
@@ -12,7 +10,7 @@ use crate::queue::TaskClass;
 const CLASSES_MAX: usize = 16;
 
 impl Preemptor {
-    /// For each built-in framework with a blocked task, nominates the offers that block the task.
+    /// For each framework with a blocked task that the allocator binds, nominates the offers that block it.
     /// Returns those offers.
     pub(crate) fn rescind_for_blocked(
         &mut self,
@@ -25,7 +23,7 @@ impl Preemptor {
             return Vec::new();
         }
         let last = self.rescind_cursor.take();
-        let blocked = queue.blocked_builtin_classes().filter(|blocked| {
+        let blocked = queue.blocked_binding_classes().filter(|blocked| {
             last.as_ref()
                 .is_none_or(|(framework, class)| *blocked > (framework, class))
         });
@@ -34,9 +32,9 @@ impl Preemptor {
         self.rescind_cursor = batch.get(CLASSES_MAX - 1).cloned();
         for id in batch {
             let (key, class) = &id;
-            let framework = cache.queued_framework(key).filter(|framework| {
-                framework.scheduler == Scheduler::Builtin && !framework.meta.deleting
-            });
+            let framework = cache
+                .queued_framework(key)
+                .filter(|framework| !framework.meta.deleting);
             let is_rescinding = self
                 .nominations
                 .values()

@@ -1,5 +1,6 @@
 //! `FrameworkQueue`: the pending tasks of one framework, by class.
 
+mod external;
 mod front;
 mod units;
 
@@ -35,12 +36,14 @@ pub(super) struct FrameworkQueue {
 /// Which units of a class wait for capacity. Only those are placed, and hold or preempt anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClassDemand {
-    /// All, for the built-in scheduler.
+    /// All, for the built-in scheduler, and for tasks whose agent is chosen.
     All,
     /// All, but they are an external framework's placeholders, and are tried only when it is next for an offer.
     Placeholders,
     /// This many tasks or gangs of an external framework. Offers fit the others, or it wants none for them.
     Units(usize),
+    /// None, because their scheduler can choose free capacity for them. Otherwise this many would.
+    Choosable(usize),
     /// None, because their scheduler has offers that fit them.
     Offered,
     /// None, because their scheduler has left such an offer unused.
@@ -53,7 +56,7 @@ impl ClassDemand {
         match self {
             Self::All | Self::Placeholders => usize::MAX,
             Self::Units(count) => count,
-            Self::Offered | Self::Declined => 0,
+            Self::Choosable(_) | Self::Offered | Self::Declined => 0,
         }
     }
 
@@ -140,7 +143,7 @@ impl FrameworkQueue {
     ) -> (Arc<FrameworkClass>, TaskRank) {
         let rank = self.order.rank(task, arrival);
         let share = self.order.share(&task.shape, total);
-        let demand = if !self.order.is_external() {
+        let demand = if !self.order.is_external() || matches!(class, TaskClass::Chosen(..)) {
             ClassDemand::All
         } else if task.is_placeholder() {
             ClassDemand::Placeholders
@@ -171,8 +174,10 @@ impl FrameworkQueue {
         let should_unblock = match class {
             // The gang may now be complete.
             TaskClass::Gang(_) => true,
+            // Its scheduler may have chosen another agent.
+            TaskClass::Pinned(..) if self.order.is_external() => true,
             // A higher bid may meet the reserve price of more pools.
-            TaskClass::Shape(_) | TaskClass::Pinned(..) => {
+            TaskClass::Shape(_) | TaskClass::Pinned(..) | TaskClass::Chosen(..) => {
                 self.order.is_priced() && first.is_some_and(|first| rank < first)
             }
         };
@@ -417,22 +422,6 @@ impl FrameworkQueue {
         self.class_queues
             .values()
             .any(|queue| queue.demand.count() > 0)
-    }
-
-    /// Changes the demand of a class. One that had none is tried on all agents.
-    pub(super) fn set_demand(&mut self, class: &TaskClass, demand: ClassDemand) {
-        self.update_class(class, |class_queue| {
-            if std::mem::replace(&mut class_queue.demand, demand).count() == 0 {
-                class_queue.unblock();
-            }
-        });
-    }
-
-    /// Returns all classes, in order.
-    pub(super) fn ordered_classes(&self) -> Vec<&TaskClass> {
-        let mut all: Vec<_> = self.active.iter().chain(&self.blocked).collect();
-        all.sort_by_key(|(rank, _)| **rank);
-        all.into_iter().map(|(_, key)| &key.class).collect()
     }
 }
 

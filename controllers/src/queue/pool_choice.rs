@@ -28,9 +28,7 @@ impl SchedulingQueue {
         unit: &SchedulingUnit,
     ) -> Vec<ObjectName> {
         let affordable = |pool: &&ObjectName| {
-            let is_suppressed = framework.scheduler == Scheduler::External
-                && framework.demand.suppressed_pools.contains(*pool);
-            if is_suppressed {
+            if framework.scheduler == Scheduler::External && !is_wanted(framework, unit, pool) {
                 return false;
             }
             cache.usable_pool(framework, pool).is_some_and(|pool| {
@@ -51,6 +49,19 @@ impl SchedulingQueue {
         }
         pools
     }
+}
+
+/// Whether an external scheduler wants the unit in this pool. Suppression applies only to offers.
+fn is_wanted(framework: &CachedFramework, unit: &SchedulingUnit, pool: &ObjectName) -> bool {
+    if !unit.is_chosen() {
+        return !framework.demand.suppressed_pools.contains(pool);
+    }
+    // A gang is charged to one pool, so the first that one of its tasks names applies.
+    let mut named = unit
+        .tasks
+        .iter()
+        .filter_map(|task| task.choice.as_ref()?.pool.as_ref());
+    named.next().is_none_or(|named| named == pool)
 }
 
 /// Returns two measures of the pool's headroom in one resource. The first applies the limits of the

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use super::{FrameworkQueue, QueueEntryState, SchedulingQueue, SchedulingUnit, TaskClass};
+use super::{
+    ClassDemand, FrameworkQueue, QueueEntryState, SchedulingQueue, SchedulingUnit, TaskClass,
+};
 use crate::fairness::{Contender, NextRequest, Shares};
 use crate::model::{ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -92,14 +94,16 @@ impl SchedulingQueue {
         queue.flat_map(FrameworkQueue::blocked)
     }
 
-    /// Returns the blocked classes of the built-in frameworks, ordered by framework and class.
-    pub(crate) fn blocked_builtin_classes(&self) -> impl Iterator<Item = (&ObjectKey, &TaskClass)> {
-        let builtin = self
+    /// Returns the blocked classes whose tasks the allocator binds itself, ordered by framework and class.
+    pub(crate) fn blocked_binding_classes(&self) -> impl Iterator<Item = (&ObjectKey, &TaskClass)> {
+        let binding = self
             .frameworks
             .iter()
-            .filter(|(_, queue)| !queue.order().is_external());
-        builtin.flat_map(|(framework, queue)| {
-            let blocked = queue.classes().filter(|(_, is_blocked, _)| *is_blocked);
+            .filter(|(_, queue)| !queue.order().is_external() || queue.has_chosen());
+        binding.flat_map(|(framework, queue)| {
+            let blocked = queue.classes().filter(|(class, is_blocked, _)| {
+                *is_blocked && queue.demand(class) == Some(ClassDemand::All)
+            });
             blocked.map(move |(class, ..)| (framework, class))
         })
     }
@@ -152,10 +156,9 @@ impl SchedulingQueue {
             .get(framework)
             .into_iter()
             .flat_map(move |queue| {
-                let later = queue
-                    .tasks(class)
-                    .skip(1)
-                    .take_while(move |_| matches!(class, TaskClass::Shape(_)));
+                let later = queue.tasks(class).skip(1).take_while(move |_| {
+                    matches!(class, TaskClass::Shape(_) | TaskClass::Chosen(..))
+                });
                 let later = later.filter_map(|key| cache.queued_task(key));
                 let later =
                     later.map(|task| queue.as_offered(cache, SchedulingUnit::single(class, task)));

@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use manifests::duration::Span;
-use manifests::kinds::RunTime;
+use manifests::kinds::{RunTime, Scheduler};
 use manifests::resources::{CPUS, Milli, Resources};
 
 use super::TaskClass;
-use crate::model::{CachedTask, ObjectName, sum_scalars, with_cpus};
+use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, sum_scalars, with_cpus};
+use crate::object_cache::VictimRank;
 use crate::placement::ColocatedRequest;
 use crate::time::UnixMillis;
 
@@ -50,9 +51,52 @@ impl SchedulingUnit {
         Some(Self::single(&self.class, &Arc::new(task)))
     }
 
+    /// Returns the unit with requests for revocable CPUs, if it may have those in this pool.
+    #[must_use]
+    pub(crate) fn on_revocable_cpus(&self, pool: &CachedPool) -> Option<Self> {
+        if self.total().get(CPUS).is_zero() {
+            return None;
+        }
+        let tasks = self.tasks.iter().map(|task| {
+            let has_opted_in = pool.is_revocable || !VictimRank::from_task(task).non_revocable;
+
+            // A critical task must not lose its CPUs. One task that does not qualify rules out its gang.
+            let is_eligible = !task.is_placeholder() && !task.shape.is_critical();
+            (has_opted_in && is_eligible)
+                .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
+        });
+        Some(Self {
+            tasks: tasks.collect::<Option<_>>()?,
+            ..self.clone()
+        })
+    }
+
     /// Whether it stands for what a framework or a reservation wants.
     pub(crate) fn is_placeholder(&self) -> bool {
         self.tasks.first().is_some_and(|task| task.is_placeholder())
+    }
+
+    /// Whether an external scheduler has chosen an agent for each task.
+    pub(crate) fn is_chosen(&self) -> bool {
+        self.tasks.iter().all(|task| task.choice.is_some())
+    }
+
+    /// Whether the allocator binds the unit once it has placed it, instead of offering or holding its capacity.
+    pub(crate) fn is_bound_directly(&self, framework: &CachedFramework) -> bool {
+        match framework.scheduler {
+            Scheduler::Builtin => !framework.is_reservation(),
+            Scheduler::External => self.is_chosen(),
+        }
+    }
+
+    /// Returns the unit as it would be without its scheduler's choices.
+    pub(crate) fn without_choices(mut self) -> Self {
+        for task in &mut self.tasks {
+            if task.choice.is_some() {
+                Arc::make_mut(task).choice = None;
+            }
+        }
+        self
     }
 
     /// Whether all tasks are critical Pods.

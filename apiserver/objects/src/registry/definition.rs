@@ -136,7 +136,10 @@ fn subresources(spec: &CrdSpec, version: &CrdVersionSpec) -> Subresources {
         (GROUP, "Task") => {
             let streams = STREAM_SUBRESOURCES.iter().map(|stream| stream.name);
             let sessions = SESSION_SUBRESOURCES.iter().copied();
-            streams.chain(sessions).chain(["binding"]).collect()
+            streams
+                .chain(sessions)
+                .chain(["binding", "choice"])
+                .collect()
         }
         _ => Vec::new(),
     };

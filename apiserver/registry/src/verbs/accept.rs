@@ -4,6 +4,8 @@ pub(crate) mod bind;
 
 pub(crate) mod binding;
 
+pub(crate) mod choice;
+
 pub(crate) mod placement;
 
 pub(crate) mod gang;

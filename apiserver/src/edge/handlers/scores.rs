@@ -9,6 +9,7 @@ use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response;
+use crate::engine::launch_review::ScoreRequest;
 
 pub(super) fn serves(path: &ResourcePath) -> bool {
     path.subresource.as_deref() == Some("scores")
@@ -33,6 +34,19 @@ pub(super) async fn handle(
     if context.store().view().get(&key).is_none() {
         return Err(StatusError::not_found(&frameworks, name));
     }
-    let scores = context.engine.scores(namespace, name).await?;
+    let all_agents = match info.params.other("agents") {
+        None | Some("offered") => false,
+        Some("all") => true,
+        Some(other) => {
+            let text = format!("agents is {other:?}, but must be `offered` or `all`");
+            return Err(StatusError::bad_request(text));
+        }
+    };
+    let request = ScoreRequest {
+        namespace,
+        name,
+        all_agents,
+    };
+    let scores = context.engine.scores(request).await?;
     Ok(response::bytes(200, "application/json", scores))
 }

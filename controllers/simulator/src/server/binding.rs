@@ -1,9 +1,9 @@
-//! The server model's `binding` subresource.
+//! The server model's `binding` and `choice` subresources.
 
 use controllers::effect::WriteRejection;
 use controllers::model::{AGENT_FINALIZER, ObjectKey};
 use manifests::codec;
-use manifests::kinds::{RunTerms, Task, TaskSpec};
+use manifests::kinds::{ChoiceRequest, RunTerms, Task, TaskSpec};
 use manifests::lifecycle::{self, TaskState};
 use manifests::ports::{self, TaskAllocation};
 use manifests::resources::Ranges;
@@ -42,6 +42,29 @@ impl ModelBinding<'_> {
 }
 
 impl ServerModel {
+    /// Stores, replaces or withdraws the choice of a pending task.
+    pub(super) fn choose(&mut self, key: &ObjectKey, body: &Value) -> Result<(), WriteRejection> {
+        let request: ChoiceRequest = codec::from_value(body).map_err(invalid)?;
+        let mut object = self.require("tasks", key)?;
+        let task: Task = codec::from_value(&object).map_err(invalid)?;
+        let status = task.status.unwrap_or_default();
+        let is_same_task = request.uid.is_none() || request.uid == task.metadata.uid;
+        let is_same_run = request.attempt.is_none_or(|run| run == status.attempt);
+        if status.state != TaskState::Pending || !is_same_task || !is_same_run {
+            return Err(rejection(409, &format!("task {key} is not pending")));
+        }
+        if status.choice == request.choice {
+            return Ok(());
+        }
+        for patch in [
+            json!({ "choice": null, "waiting": null }),
+            json!({ "choice": request.choice }),
+        ] {
+            merge_patch(&mut object, &json!({ "status": patch }));
+        }
+        self.store("tasks", key, object)
+    }
+
     /// Stores a pending task as bound, and returns what `allocate` has given it.
     ///
     /// # Errors

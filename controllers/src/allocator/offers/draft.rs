@@ -136,43 +136,19 @@ impl OfferTracker {
         let target = &offer.target;
         let sharers = externals.sharers_of(ledger, &self.filters, cache, offer, now);
         let framework = cache.frameworks.get(&target.framework);
-        let agent = cache.agents.get(&target.agent);
-
-        // Only offers to native frameworks carry the agent's labels and missing abilities.
-        let is_native = framework.is_some_and(|framework| !framework.is_mesos);
-        let described = if is_native { agent } else { None };
-        let labels = described.map(|agent| {
-            let mut all = agent.attributes.clone();
-            all.retain(|key, _| !agent.offered_attributes.contains_key(key));
-            all
-        });
-
         let spec = OfferSpec {
-            framework: target.framework.name.to_string(),
             shared_with: sharers
                 .iter()
                 .map(|sharer| sharer.name.to_string())
                 .collect(),
-            pool: offer.pool.to_string(),
-            agent: target.agent.to_string(),
-            resources: offer.resources.clone().into_regular().to_list(),
-            revocable: offer.resources.has_revocable(),
-            attributes: agent.map_or_else(BTreeMap::new, |agent| agent.offered_attributes.clone()),
-            labels: labels.unwrap_or_default(),
-            missing_abilities: described
-                .map_or_else(Vec::new, |agent| agent.abilities.missing_names()),
-            reservation: target.source.as_ref().map(ToString::to_string),
-            reserved_for: (ledger.account(&target.agent).kept_for(&target.source))
-                .map(|task| task.name.to_string()),
             reserved: offered_reservations(ledger, cache, offer),
             volumes: if framework.is_some_and(|framework| framework.is_mesos) {
                 offerable_volumes(ledger, &self.index, cache, offer)
             } else {
                 Vec::new()
             },
-            maintenance: agent.and_then(|agent| next_unavailability(ledger, agent, now)),
-            run_time: Some(cache.run_time_of(&offer.pool)).filter(|run_time| run_time.sets_terms()),
             expires_at: Some(MicroTime(txn::timestamp(offer.expires_at))),
+            ..describe_offer((cache, ledger), target, &offer.pool, &offer.resources, now)
         };
 
         let offer = self.index.get_mut(key)?;
@@ -190,6 +166,44 @@ impl OfferTracker {
             lane: WriteLane::Offer,
             operations: vec![WriteOperation::create_offer(key, spec)],
         })
+    }
+}
+
+/// Returns what an offer of these resources says about them, their agent and their pool.
+pub(crate) fn describe_offer(
+    (cache, ledger): (&ObjectCache, &Ledger),
+    target: &ChargeTarget,
+    pool: &str,
+    resources: &Resources,
+    now: UnixMillis,
+) -> OfferSpec {
+    let framework = cache.frameworks.get(&target.framework);
+    let agent = cache.agents.get(&target.agent);
+
+    // Only offers to native frameworks carry the agent's labels and missing abilities.
+    let is_native = framework.is_some_and(|framework| !framework.is_mesos);
+    let described = if is_native { agent } else { None };
+    let labels = described.map(|agent| {
+        let mut all = agent.attributes.clone();
+        all.retain(|key, _| !agent.offered_attributes.contains_key(key));
+        all
+    });
+
+    OfferSpec {
+        framework: target.framework.name.to_string(),
+        pool: pool.to_owned(),
+        agent: target.agent.to_string(),
+        resources: resources.clone().into_regular().to_list(),
+        revocable: resources.has_revocable(),
+        attributes: agent.map_or_else(BTreeMap::new, |agent| agent.offered_attributes.clone()),
+        labels: labels.unwrap_or_default(),
+        missing_abilities: described.map_or_else(Vec::new, |agent| agent.abilities.missing_names()),
+        reservation: target.source.as_ref().map(ToString::to_string),
+        reserved_for: (ledger.account(&target.agent).kept_for(&target.source))
+            .map(|task| task.name.to_string()),
+        maintenance: agent.and_then(|agent| next_unavailability(ledger, agent, now)),
+        run_time: Some(cache.run_time_of(pool)).filter(|run_time| run_time.sets_terms()),
+        ..OfferSpec::default()
     }
 }
 

@@ -1,10 +1,10 @@
-//! Places queued tasks on agents, a gang either completely or not at all. Those of built-in frameworks are
-//! then bound, and the others get offers.
+//! Places queued tasks on agents, a gang either completely or not at all. Those of built-in frameworks, and
+//! those whose agents are chosen, are then bound. The others get offers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use manifests::kinds::{RunTime, Scheduler};
+use manifests::kinds::RunTime;
 use manifests::resources::{Ranges, Resources};
 
 use super::AllocationRound;
@@ -55,6 +55,8 @@ pub(super) struct BindContext<'a> {
     /// Whether other pools' guarantees leave enough unreserved resources for the unit.
     has_headroom: bool,
     pub(super) cause: PlacementCause,
+    /// Whether the placement only tests that the unit fits, and is undone.
+    pub(super) is_trial: bool,
     /// Set if the unit backfills a part of its pool's limit that is held for a starved unit. It is
     /// the time at which the starved unit needs that part.
     pub(super) limit_needed_at: Option<UnixMillis>,
@@ -119,7 +121,7 @@ impl AllocationRound<'_> {
         let mut failure = BindFailure::Quota;
         let revocable = pools
             .iter()
-            .filter_map(|pool| Some((pool, self.on_revocable_cpus(unit, pool)?)));
+            .filter_map(|pool| Some((pool, self.on_revocable_cpus(framework, unit, pool)?)));
         let revocable: Vec<_> = revocable.collect();
 
         // Revocable CPUs can be taken back at any time, so try ordinary CPUs in every pool first.
@@ -157,7 +159,7 @@ impl AllocationRound<'_> {
         // Only offers were rescinded for the unit, and the search for those does not score agents.
         // Try an ordinary placement first, which may find a better agent.
         if nomination.only_offers
-            && framework.scheduler == Scheduler::Builtin
+            && unit.is_bound_directly(framework)
             && self.place_in_order(framework, pool, unit, None).is_ok()
         {
             return Ok(());
@@ -222,6 +224,7 @@ impl AllocationRound<'_> {
                 .starvation()
                 .own_bypass(unit, run_time, self.now),
             cause: PlacementCause::Order,
+            is_trial: false,
             has_headroom: !shares.has_unmet_guarantees()
                 || unit.is_critical()
                 || shares
@@ -236,16 +239,18 @@ impl AllocationRound<'_> {
             forecast.placed.extend(unit.tasks.iter().cloned());
         } else if framework.is_reservation() {
             self.hold_for_reservation(&context);
-        } else if framework.scheduler == Scheduler::External {
-            self.offer_for_unit(&context)?;
-        } else {
+        } else if unit.is_bound_directly(framework) {
             self.record_terms(&context);
             self.send_bindings(&context);
+        } else if self.leave_to_choice(&context) {
+            return Ok(());
+        } else {
+            self.offer_for_unit(&context)?;
         }
 
         // An offer does not start a task, so the task stays queued until its scheduler launches
         // it. Everything else leaves the queue now.
-        if self.gets_offers(framework) && !unit.is_placeholder() {
+        if self.gets_offers(framework) && !unit.is_placeholder() && !unit.is_chosen() {
             self.queue.record_offer(&framework.key, &unit.class);
         } else {
             unit.tasks.iter().for_each(|task| self.queue.claim(task));
@@ -259,7 +264,10 @@ impl AllocationRound<'_> {
     /// Places the unit in up to three attempts. The first respects the soft holds. The second also
     /// uses the holds of starved units that this unit precedes, and bookings for which it can be
     /// evicted. The third uses holds for guarantees, if those can move to other agents.
-    fn place_around_holds(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
+    pub(super) fn place_around_holds(
+        &mut self,
+        context: &mut BindContext<'_>,
+    ) -> Result<(), BindFailure> {
         let mut placed = self.place_unit(context);
 
         // Second attempt: also use the holds and bookings that this unit may bypass. Trying

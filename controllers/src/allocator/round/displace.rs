@@ -1,36 +1,16 @@
-//! Lets the built-in scheduler place a task as if offers were free. Its binding is assumed at once, and is
-//! sent when the offers in its way have been rescinded.
-//!
-//! | an offer gives way to a task | if |
-//! |---|---|
-//! | that fits nowhere else | it is unused or its framework is served later, and nothing suggests that it will be accepted |
-//! | that would go to a more loaded agent | capacity is not scarce, and nothing suggests that it will be accepted |
-//! | that would lose a preference | capacity is not scarce |
-//!
-//! The preemptor handles the remaining cases (`preempt/offer_victims.rs`).
+//! Places a task that the allocator binds as if offers were free. Its binding is assumed at once, and is
+//! sent when the offers in its way have been rescinded. `allocator/displacement.rs` decides which give way.
 
-use std::cell::{Cell, LazyCell};
+use std::cell::Cell;
 use std::collections::BTreeSet;
-
-use manifests::kinds::Scheduler;
 
 use super::AllocationRound;
 use super::binding::{BindContext, PlacementCause};
+use crate::allocator::{DisplacementCost, Displacer};
 use crate::ledger::{AgentAccount, ResourceSource};
 use crate::model::{ObjectKey, ObjectName};
 use crate::placement::{PlacementRequest, ScoredAgent, choose, choose_without_offers};
 use crate::tracked_offers::TrackedOffer;
-
-/// What a task must gain for an offer to give way: the rows of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DisplacementCost {
-    /// The offer counts as free capacity.
-    Nothing,
-    /// It gives way if the task gets a less loaded agent.
-    Load,
-    /// It gives way only if the task gets an agent that it prefers.
-    Preference,
-}
 
 /// Where a request goes.
 pub(super) struct ChosenAgent {
@@ -63,11 +43,13 @@ impl AllocationRound<'_> {
             return choose(self.cache, ledger, request, among, self.now).map(Into::into);
         }
 
+        let displacer = self.displacer(context);
+
         // `search` finds the best agent as if all offers up to a cost were free.
         let highest_cost_seen = Cell::new(DisplacementCost::Nothing);
         let search = |max: DisplacementCost, among| {
             let without = |agent: &ObjectName| {
-                let costed = self.costed_offers(context, agent);
+                let costed = displacer.costed_offers(agent);
                 let costed = costed
                     .inspect(|(cost, _)| highest_cost_seen.set(highest_cost_seen.get().max(*cost)));
                 let offers = costed
@@ -81,20 +63,25 @@ impl AllocationRound<'_> {
         };
 
         // The task must fit without any offer that has a cost. Those give way only to improve a
-        // placement.
-        let mut best = search(DisplacementCost::Nothing, among)?;
+        // placement. The allocator does not know what an external scheduler prefers, and takes it
+        // that its choice is such an improvement.
+        let mut best = search(DisplacementCost::Nothing, among).or_else(|| {
+            let is_preferred = request.chosen_agent.is_some() && !displacer.is_scarce();
+            is_preferred.then(|| search(DisplacementCost::Preference, among))?
+        })?;
 
         // `among` was only a quick test of whether the task fits now. The best agent may be
         // another one.
-        if among.is_some() {
+        if among.is_some() && request.chosen_agent.is_none() {
             best = search(DisplacementCost::Nothing, None)?;
         }
 
         // With plenty of capacity, a framework that loses an offer soon gets another. So let
         // costlier offers give way too, the costliest only if the task then misses fewer
         // preferences.
-        let is_scarce = self.is_scarce(context);
-        if highest_cost_seen.get() > DisplacementCost::Nothing && !is_scarce {
+        let is_scarce = displacer.is_scarce();
+        let has_alternatives = request.chosen_agent.is_none();
+        if has_alternatives && highest_cost_seen.get() > DisplacementCost::Nothing && !is_scarce {
             best = search(DisplacementCost::Load, None).unwrap_or(best);
             let preferred = search(DisplacementCost::Preference, None);
             best = preferred
@@ -111,14 +98,18 @@ impl AllocationRound<'_> {
                 ..
             },
         ) = best;
-        let costed = self
-            .costed_offers(context, &agent)
-            .filter(|(cost, _)| displaces_offers && *cost <= max);
-        let offers = Vec::from_iter(costed.map(|(_, offer)| offer));
+        let offers = Vec::from_iter(
+            displacer
+                .offers_up_to(&agent, max)
+                .filter(|_| displaces_offers),
+        );
         // An offer that is being rescinded is still charged to its framework, which distorts the
         // DRF order. If capacity is scarce, wait until the charge is released. Otherwise this task
         // could take resources that the other framework should get first.
-        if is_scarce && offers.iter().any(|offer| offer.is_withdrawn()) {
+        let distorts = |offer: &&TrackedOffer| {
+            offer.is_withdrawn() && offer.target.framework != context.framework.key
+        };
+        if is_scarce && !context.is_trial && offers.iter().any(distorts) {
             return None;
         }
         let displaced = offers.iter().map(|offer| offer.key.clone()).collect();
@@ -138,93 +129,32 @@ impl AllocationRound<'_> {
         if !self.may_displace(context) {
             return None;
         }
-        let costed = self.costed_offers(context, agent);
-        let free = costed.filter(|(cost, _)| *cost == DisplacementCost::Nothing);
+        let displacer = self.displacer(context);
+        let max = if context.unit.is_chosen() && !displacer.is_scarce() {
+            DisplacementCost::Preference
+        } else {
+            DisplacementCost::Nothing
+        };
         TrackedOffer::account_without(
             self.allocator.accounts.ledger.account(agent),
-            free.map(|(_, offer)| offer),
+            displacer.offers_up_to(agent, max),
         )
     }
 
-    /// Whether the unit consists of built-in tasks that are placed in DRF order. Only those
-    /// displace offers.
+    /// Whether the unit is placed in DRF order, and then bound. Only such units displace offers.
     fn may_displace(&self, context: &BindContext<'_>) -> bool {
         !self.allocator.offers().is_empty()
             && context.cause == PlacementCause::Order
-            && context.framework.scheduler == Scheduler::Builtin
-            && !context.framework.is_reservation()
+            && (context.is_trial || context.unit.is_bound_directly(context.framework))
     }
 
-    /// Whether the framework's queued units could take more than half of a resource that is free or
-    /// on offer. A framework that loses an offer may then get no other.
-    fn is_scarce(&self, context: &BindContext<'_>) -> bool {
-        let ledger = self.allocator.ledger();
-        let units = self
-            .queue
-            .task_count(&context.framework.key)
-            .div_ceil(context.unit.tasks.len());
-        context.total.scalars().any(|(name, each)| {
-            let idle = ledger.free().get(name).as_u128() + ledger.offered().get(name).as_u128();
-            units > 1 && 2 * each.as_u128() * units as u128 > idle
-        })
-    }
-
-    /// Returns the agent's offers that may give way.
-    fn costed_offers<'s>(
-        &'s self,
-        context: &'s BindContext<'s>,
-        agent: &'s ObjectName,
-    ) -> impl Iterator<Item = (DisplacementCost, &'s TrackedOffer)> {
-        let allocator = &*self.allocator;
-        let BindContext {
-            framework,
-            pool,
-            unit,
-            ..
-        } = context;
-        let contender = LazyCell::new(|| {
-            self.queue
-                .contender(&allocator.accounts.shares, &framework.key, &pool.name, unit)
-        });
-        let offers = allocator.offers.on_agent(agent);
-
-        // An offer with an allowed accept may commit at any moment, so it never gives way.
-        let open = offers.filter(|offer| offer.may_be_accepted() && !offer.is_reviewed);
-        open.filter_map(move |offer| {
-            let theirs = &offer.target.framework;
-            let is_served_later = || {
-                let theirs = allocator.accounts.offer_contender(theirs, &offer.pool);
-                allocator
-                    .accounts
-                    .shares
-                    .precedence(&contender, &theirs)
-                    .is_some()
-            };
-            let cost = if offer.is_withdrawn() {
-                DisplacementCost::Nothing
-            } else if offer.is_protected_at(self.now) {
-                // The offer was made for a waiting task. It stays if capacity was freed for it, or
-                // if the agent is contended. Otherwise a slow scheduler would lose it again and
-                // again.
-                let is_kept = !offer.fitting.is_empty() && allocator.contention.is_contended(agent);
-                if is_kept || offer.was_freed {
-                    return None;
-                }
-                DisplacementCost::Preference
-            } else if offer.unused_at() <= self.now {
-                // The framework has not responded for seconds, and probably has no use for it.
-                DisplacementCost::Nothing
-            } else if allocator.demands.has_launched(theirs) {
-                // The framework does launch tasks, so a fresh offer is likely to be accepted.
-                DisplacementCost::Preference
-            } else if !offer.is_draft && is_served_later() {
-                // In DRF order, the task would have got these resources first.
-                DisplacementCost::Nothing
-            } else {
-                DisplacementCost::Load
-            };
-            Some((cost, offer))
-        })
+    fn displacer<'s>(&'s self, context: &'s BindContext<'s>) -> Displacer<'s> {
+        Displacer::new(
+            (self.allocator, self.queue),
+            &context.framework.key,
+            &context.pool.name,
+            context.unit,
+        )
     }
 
     /// Queues the bindings of a placed unit, or else rescinds the offers that they wait for.

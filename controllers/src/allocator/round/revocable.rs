@@ -8,44 +8,25 @@ use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
 use super::AllocationRound;
 use super::grant::slice_ports;
 use crate::allocator::externals::OfferRecipient;
-use crate::model::{CachedAgent, ObjectName, ReservedParts, is_offerable};
-use crate::object_cache::VictimRank;
+use crate::model::{CachedAgent, CachedFramework, ObjectName, ReservedParts, is_offerable};
 use crate::placement::HoldBypass;
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::TrackedOffer;
 use crate::tracked_offers::size::cap_to_total;
 
 impl AllocationRound<'_> {
-    /// Returns the unit with requests for revocable CPUs, if it may have those in this pool.
+    /// Returns the unit with requests for revocable CPUs, if it may be bound to those in this pool. Other
+    /// tasks of external frameworks get revocable offers instead.
     pub(super) fn on_revocable_cpus(
         &self,
+        framework: &CachedFramework,
         unit: &SchedulingUnit,
         pool: &ObjectName,
     ) -> Option<SchedulingUnit> {
-        if !self.allocator.accounts.ledger.has_revocable() || unit.total().get(CPUS).is_zero() {
+        if !self.allocator.ledger().has_revocable() || !unit.is_bound_directly(framework) {
             return None;
         }
-        let is_revocable_pool = self.cache.pools.get(pool)?.is_revocable;
-        let tasks = unit.tasks.iter().map(|task| {
-            let has_opted_in = is_revocable_pool || !VictimRank::from_task(task).non_revocable;
-
-            // Only ordinary built-in tasks qualify. External frameworks get revocable offers
-            // instead, and a critical task must not lose its CPUs. One task that does not qualify
-            // rules out its gang.
-            let is_eligible = !task.is_placeholder()
-                && !self
-                    .allocator
-                    .externals
-                    .frameworks()
-                    .contains(&task.framework)
-                && !task.shape.is_critical();
-            (has_opted_in && is_eligible)
-                .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
-        });
-        Some(SchedulingUnit {
-            tasks: tasks.collect::<Option<_>>()?,
-            ..unit.clone()
-        })
+        unit.on_revocable_cpus(self.cache.pools.get(pool)?)
     }
 
     /// Adds resources of the agent to an offer, first with the kind of CPUs of which more are free. A

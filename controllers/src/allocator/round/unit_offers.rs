@@ -87,6 +87,14 @@ impl AllocationRound<'_> {
             framework: framework.ok_or(BindFailure::Quota)?.clone(),
             pool: context.pool.name.clone(),
         };
+        // The framework may take part in the round only for the tasks whose agents it has chosen.
+        if !to
+            .framework
+            .unsuppressed_pools()
+            .any(|pool| *pool == to.pool)
+        {
+            return Err(BindFailure::Quota);
+        }
         let is_guessed = context.unit.tasks.iter().any(|task| task.is_guess);
         let is_in_order = context.cause == PlacementCause::Order;
 

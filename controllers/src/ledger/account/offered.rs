@@ -38,7 +38,7 @@ impl AgentAccount {
     }
 
     /// Like [`Self::free_upper_bound`], for a task that may take the place of offers.
-    pub(in crate::ledger) fn usable_upper_bound(&self) -> Cow<'_, Resources> {
+    pub(crate) fn usable_upper_bound(&self) -> Cow<'_, Resources> {
         if self.offered.is_zero() {
             self.free_upper_bound()
         } else {

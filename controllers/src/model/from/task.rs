@@ -16,8 +16,8 @@ use manifests::resources::{ResourceList, Resources};
 
 use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
 use crate::model::{
-    Cacheable, CachedPodSettings, CachedRunTerms, CachedTask, Dependant, MesosAckState, ObjectKey,
-    ObjectName, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
+    Cacheable, CachedChoice, CachedPodSettings, CachedRunTerms, CachedTask, Dependant,
+    MesosAckState, ObjectKey, ObjectName, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
 };
 use crate::time::UnixMillis;
 
@@ -115,6 +115,18 @@ fn requeue_cause(status: &kinds::TaskStatus) -> Option<RequeueCause> {
         "Drained" | "Moved" => Some(RequeueCause::Move),
         _ => None,
     }
+}
+
+fn choice(status: &kinds::TaskStatus) -> Option<Arc<CachedChoice>> {
+    if status.state != lifecycle::TaskState::Pending {
+        return None;
+    }
+    let choice = status.choice.as_ref()?;
+    Some(Arc::new(CachedChoice {
+        agent: choice.agent.as_str().into(),
+        pool: choice.pool.as_deref().map(Into::into),
+        may_preempt: choice.may_preempt,
+    }))
 }
 
 fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
@@ -290,6 +302,7 @@ impl CachedTask {
             is_service: spec.is_service(),
             pod: spec.pod.as_deref().map(|pod| pod_settings(pod, status)),
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
+            choice: choice(status),
             is_guess: false,
             allows_consolidation: allows_consolidation(&kind.metadata),
             executor: executor(&key, spec),

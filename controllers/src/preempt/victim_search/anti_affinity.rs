@@ -31,7 +31,7 @@ impl<'a> VictimSearch<'a> {
         // A nomination ends when it becomes an offer, so the victim could return before the accept.
         let may_evict = self.budgets.is_some()
             && !request.is_placeholder
-            && request.external_framework().is_none();
+            && (request.external_framework().is_none() || request.chosen_agent.is_some());
         match check_fit(self.cache, agent, account, request, self.now) {
             Ok(source) => {
                 return Some(FitAfterEvictions {

@@ -20,6 +20,7 @@ impl FrameworkQueue {
     }
 
     /// Enlarges an external framework's tasks to the smallest offer that it takes, and applies its backoff.
+    /// Tasks whose agents are chosen need no offer, and preempt only if their choice says so.
     pub(in crate::queue) fn as_offered(
         &self,
         cache: &ObjectCache,
@@ -32,6 +33,18 @@ impl FrameworkQueue {
         let Some(framework) = first.and_then(|task| cache.frameworks.get(&task.framework)) else {
             return unit;
         };
+        if unit.is_chosen() {
+            for task in &mut unit.tasks {
+                if task
+                    .choice
+                    .as_ref()
+                    .is_some_and(|choice| !choice.may_preempt)
+                {
+                    Arc::make_mut(task).never_preempts = true;
+                }
+            }
+            return unit;
+        }
         for (at, task) in unit.tasks.iter_mut().enumerate() {
             let size = offerable_size(framework, &framework.pool, &task.shape.resources);
             if size != task.shape.resources && (at == 0 || !unit.colocated) {
@@ -56,7 +69,7 @@ impl FrameworkQueue {
         };
         let one = || self.tasks(class).take(1).filter_map(found).collect();
         match class {
-            TaskClass::Shape(_) => unit(one(), false, None),
+            TaskClass::Shape(_) | TaskClass::Chosen(..) => unit(one(), false, None),
             TaskClass::Pinned(group, _) => {
                 let mut colocated = cache.members_of(group).filter(|member| member.is_active());
                 match colocated.find_map(|member| member.agent.clone()) {

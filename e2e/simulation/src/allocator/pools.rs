@@ -91,6 +91,7 @@ pub(super) fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioP
         json!({ "capabilities": capabilities.collect::<Vec<_>>() })
     });
     let pool = from.required("pool")?;
+    let chooses = from.flag("chooses");
     let minimums: Value = size(from, "minimum")?
         .into_iter()
         .map(|size| json!({ "pool": pool, "anyOf": [size] }))
@@ -105,7 +106,8 @@ pub(super) fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioP
         "failoverTimeout": from.text("failover"),
         "mesos": mesos,
         "demand": {
-            "suppressed": from.flag("suppressed"),
+            "suppressed": from.flag("suppressed") || chooses,
+            "choosesAgents": chooses,
             "suppressedPools": list(from.text("suppress")),
             "shared": from.flag("shared"),
             "revived": from.number("revived", 0)?,

@@ -37,6 +37,7 @@
 //! | `delete NAME kind=agents` | deletes an object, by default a task |
 //! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task's state |
 //! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | accepts or declines the agent's offer; `pool` selects the offer, `all` includes all matching offers, and `by` accepts as a framework that it is shared with |
+//! | `choose TASK agent=n1 pool=p preempts`, `choose TASK` | its external scheduler chooses an agent, or withdraws the choice. `framework NAME external chooses` sets `suppressed` and `choosesAgents` |
 //! | `beat a,b`, `silence a,b` | these agents sent a heartbeat just now, or ten seconds ago; all other Ready agents just now |
 //! | `pass MS` | advances time |
 //! | `leader EPOCH` | a new leader takes over |
@@ -50,6 +51,7 @@ use std::str::FromStr;
 use controllers::model::ObjectKey;
 use controllers::object_cache::RESOURCE_TYPES;
 use controllers::txn;
+use manifests::kinds::AgentChoice;
 use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
@@ -95,6 +97,8 @@ pub enum ScenarioCommand {
     Report(ObjectKey, TaskState),
     /// An external framework accepts or declines an agent's open offer.
     Reply(OfferReply),
+    /// An external scheduler chooses the agent of a task, or withdraws its choice.
+    Choose(ObjectKey, Option<AgentChoice>),
     /// An event of a Mesos framework.
     Mesos(MesosSimEvent),
     /// A step of the provisioner of an AgentGroup.
@@ -183,6 +187,7 @@ fn command(
         "killed" => ScenarioCommand::Report(key("tasks", name), TaskState::Killed),
         "accept" => offer_reply("accept", name, from)?,
         "decline" => offer_reply("decline", name, from)?,
+        "choose" => ScenarioCommand::Choose(key("tasks", name), choice(from)),
         "connect" => {
             let server = from.text("server").unwrap_or("s1").to_owned();
             ScenarioCommand::Mesos(MesosSimEvent::Connected(key("frameworks", name), server))
@@ -404,6 +409,14 @@ fn selector(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let (name, wanted) =
         pair.ok_or_else(|| invalid_value(text, "an attribute and its value, as in `rack:r1`"))?;
     Ok(json!({ name: wanted }))
+}
+
+fn choice(from: &mut CommandFields<'_>) -> Option<AgentChoice> {
+    Some(AgentChoice {
+        agent: from.text("agent")?.to_owned(),
+        pool: from.text("pool").map(str::to_owned),
+        may_preempt: from.flag("preempts"),
+    })
 }
 
 fn offer_reply(

@@ -8,9 +8,9 @@ use client::FailureStatus;
 use controllers::effect::{BatchResponse, WriteRejection};
 use controllers::event::Event;
 use controllers::model::ObjectKey;
-use manifests::bundle::TransactionOperation;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::codec;
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{AgentChoice, TaskSpec};
 use serde_json::{Value, json};
 pub(super) use simulator::server::key_of;
 pub(super) use simulator::server::offers::{parse_resources, state};
@@ -160,6 +160,20 @@ impl ScenarioServer {
         }
         self.update_claim("offers", offer);
         Ok(())
+    }
+
+    /// Stores or withdraws the choice of a task.
+    pub(super) fn choose(
+        &mut self,
+        task: &ObjectKey,
+        choice: Option<&AgentChoice>,
+    ) -> Result<(), WriteRejection> {
+        let body = json!({ "choice": choice });
+        let operation = verbs::request(TransactionVerb::Create, "tasks/choice", task, body);
+        match self.transact(&[operation]) {
+            BatchResponse::Rejected(rejection) => Err(rejection),
+            BatchResponse::Applied(_) => Ok(()),
+        }
     }
 
     /// Accepts offers in one transaction, each with its request body.

@@ -8,6 +8,7 @@ mod agent_groups;
 mod bids;
 mod changes;
 mod chaos;
+mod choices;
 mod consolidation;
 mod defrag;
 mod deletions;

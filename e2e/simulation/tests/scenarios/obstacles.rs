@@ -11,7 +11,7 @@ use manifests::accept::RefusalCause::{
 };
 use serde_json::{Value, json};
 
-use cell::LaunchWay::{self, Binding, Builtin, Mesos, NewTask, NodeName, PendingTask};
+use cell::LaunchWay::{self, Binding, Builtin, Choice, Mesos, NewTask, NodeName, PendingTask};
 
 /// One cause of an obstacle. `cell.rs` describes the cluster and the scripts.
 #[derive(Default)]
@@ -186,7 +186,7 @@ matrix! {
     TooLarge as too_large: row("n1 cpus=1", "n1", "needs 2 cpus").refused(InsufficientResources);
     TakesGuarantees as takes_guarantees:
         ObstacleRow::default().except(
-            &[Builtin, PendingTask, NewTask, Mesos, Binding, NodeName],
+            &[Builtin, PendingTask, NewTask, Mesos, Choice, Binding, NodeName],
             "only a Reservation meets it; a task meets `Held`",
         );
     PortTaken as port_taken:

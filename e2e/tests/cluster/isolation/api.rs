@@ -301,6 +301,7 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
         [
             "resourcepools/default/whatif?weight=2",
             "frameworks/x/scores",
+            "frameworks/x/scores?agents=all",
         ]
         .map(str::to_owned),
     );

@@ -1,8 +1,8 @@
-//! Decodes the bodies of `accept` and `decline`, with the field validation of any other write.
+//! Decodes the bodies of `accept`, `decline` and `choice`, with the field validation of any other write.
 
 use std::sync::LazyLock;
 
-use manifests::kinds::{Acceptance, AcceptedTask, Refusal, VERSION};
+use manifests::kinds::{Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Refusal, VERSION};
 use manifests::schema;
 use objects::body::deserialize;
 use objects::registry::ResourceDescriptor;
@@ -52,6 +52,23 @@ pub(super) fn refusal(write: &ObjectWrite) -> Result<(Refusal, Vec<String>), Sta
     static SCHEMA: LazyLock<Value> = LazyLock::new(schema::of_body::<Refusal>);
     let unknown = schema::unknown_fields(&SCHEMA, &write.input.value);
     decode(write, "OfferRefusal", &unknown)
+}
+
+/// Like [`acceptance`], for the body of `choice`.
+pub(super) fn choice_request(
+    write: &ObjectWrite,
+) -> Result<(ChoiceRequest, Vec<String>), StatusError> {
+    static SCHEMA: LazyLock<Value> = LazyLock::new(schema::of_body::<AgentChoice>);
+    let body = &write.input.value;
+    let names = body
+        .as_object()
+        .into_iter()
+        .flat_map(|fields| fields.keys());
+    let known = ["apiVersion", "kind", "choice", "uid", "attempt"];
+    let mut unknown = Vec::from_iter(names.filter(|name| !known.contains(&&***name)).cloned());
+    let nested = schema::unknown_fields(&SCHEMA, &body["choice"]);
+    unknown.extend(nested.iter().map(|path| format!("choice.{path}")));
+    decode(write, "TaskChoice", &unknown)
 }
 
 fn decode<T: DeserializeOwned + Default>(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::{FailureStatus, ListWatchUpdate};
+use controllers::core::ScoreScope;
 use controllers::model::ObjectKey;
 use controllers::txn;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
@@ -141,9 +142,10 @@ impl ReplayDriver<'_> {
             due_ms,
         } = &mut one;
         let now = txn::timestamp(self.now_ms);
-        let scores = session
-            .wants_scores(now)
-            .then(|| self.core.score_offers(&key, self.now_ms.into()));
+        let scores = session.wants_scores(now).then(|| {
+            self.core
+                .scores(&key, ScoreScope::Offers, self.now_ms.into())
+        });
         for request in session.step(&mut **scheduler, scores.flatten().unwrap_or_default(), now) {
             let mut next = Some(request);
             while let Some(request) = next.take() {

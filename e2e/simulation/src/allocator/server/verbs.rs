@@ -179,7 +179,7 @@ impl VerbServer {
 }
 
 /// `path` is a resource, or `RESOURCE/SUBRESOURCE`.
-fn request(
+pub(super) fn request(
     verb: TransactionVerb,
     path: &str,
     key: &ObjectKey,

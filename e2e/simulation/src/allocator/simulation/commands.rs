@@ -55,6 +55,10 @@ impl ControllerSimulation {
                 self.run_until_idle()?;
                 self.reply_to_offer(response)?;
             }
+            ScenarioCommand::Choose(task, choice) => {
+                let chosen = self.server.choose(task, choice.as_ref());
+                chosen.map_err(ScenarioProblem::Rejected)?;
+            }
             ScenarioCommand::Mesos(event) => event
                 .apply(&mut self.server)
                 .map_err(ScenarioProblem::Rejected)?,

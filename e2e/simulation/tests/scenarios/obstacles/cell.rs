@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario, resources};
 
 use super::ObstacleRow;
-use LaunchWay::{Binding, Builtin, Mesos, NewTask, NodeName, PendingTask};
+use LaunchWay::{Binding, Builtin, Choice, Mesos, NewTask, NodeName, PendingTask};
 
 const AGENT: &str = "cpus=4 mem=4Gi disk=9Gi ports=30000-30003 rack=r1 \
                      can=Images,Mounts,NamespaceUser,Pods,PersistentVolumes";
@@ -36,6 +36,8 @@ pub(super) enum LaunchWay {
     NewTask,
     /// The accept that a server sends for a Mesos framework.
     Mesos,
+    /// The choice of an external scheduler for a pending task.
+    Choice,
     Binding,
     NodeName,
 }
@@ -49,7 +51,15 @@ struct ObstacleCell<'a> {
 pub(super) fn check_all(rows: &[ObstacleRow]) {
     let mut failures = Vec::new();
     for row in rows {
-        for way in [Builtin, PendingTask, NewTask, Mesos, Binding, NodeName] {
+        for way in [
+            Builtin,
+            PendingTask,
+            NewTask,
+            Mesos,
+            Choice,
+            Binding,
+            NodeName,
+        ] {
             if row.exceptions.iter().all(|(excepted, _)| *excepted != way) {
                 let cell = || ObstacleCell {
                     sim: ControllerSimulation::new(ScenarioBackend::Verbs),
@@ -176,6 +186,10 @@ impl ObstacleCell<'_> {
         match self.way {
             Builtin => self.play("framework f pool=p")?,
             PendingTask => self.put("frameworks", object("f", &external))?,
+            Choice => {
+                external["demand"]["suppressed"] = true.into();
+                self.put("frameworks", object("f", &external))?;
+            }
             NewTask => return self.put("frameworks", object("f", &external)),
             Mesos => {
                 external["mesos"] = json!({ "id": { "value": "f" } });
@@ -187,10 +201,16 @@ impl ObstacleCell<'_> {
             }
         }
         if self.row.is_gang {
-            self.play("group t framework=f size=2 cpus=2 in=rack")
+            self.play("group t framework=f size=2 cpus=2 in=rack")?;
         } else {
-            self.put("tasks", self.task())
+            self.put("tasks", self.task())?;
         }
+        if self.way == Choice {
+            for (name, agent) in self.tasks() {
+                self.write(&format!("choose {name} agent={agent}"))?;
+            }
+        }
+        Ok(())
     }
 
     fn task(&self) -> Value {

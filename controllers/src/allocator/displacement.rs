@@ -1,0 +1,144 @@
+//! `Displacer`: which offers give way to a task that the allocator binds.
+//!
+//! | an offer gives way to a task | if |
+//! |---|---|
+//! | that fits nowhere else | it is unused or its framework is served later, and nothing suggests that it will be accepted |
+//! | that would go to a more loaded agent | capacity is not scarce, and nothing suggests that it will be accepted |
+//! | that would lose a preference, or its scheduler's choice | capacity is not scarce |
+//!
+//! The preemptor handles the remaining cases (`preempt/offer_victims.rs`).
+
+use std::cell::OnceCell;
+
+use super::Allocator;
+use crate::fairness::Contender;
+use crate::model::{ObjectKey, ObjectName};
+use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::tracked_offers::TrackedOffer;
+
+/// What a task must gain for an offer to give way: the rows of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DisplacementCost {
+    /// The offer counts as free capacity.
+    Nothing,
+    /// It gives way if the task gets a less loaded agent.
+    Load,
+    /// It gives way only if the task gets an agent that it prefers.
+    Preference,
+}
+
+/// A queued unit that looks for capacity in one pool.
+pub(crate) struct Displacer<'a> {
+    allocator: &'a Allocator,
+    queue: &'a SchedulingQueue,
+    framework: &'a ObjectKey,
+    pool: &'a ObjectName,
+    unit: &'a SchedulingUnit,
+    contender: OnceCell<Contender>,
+}
+
+impl<'a> Displacer<'a> {
+    pub(crate) const fn new(
+        (allocator, queue): (&'a Allocator, &'a SchedulingQueue),
+        framework: &'a ObjectKey,
+        pool: &'a ObjectName,
+        unit: &'a SchedulingUnit,
+    ) -> Self {
+        Self {
+            allocator,
+            queue,
+            framework,
+            pool,
+            unit,
+            contender: OnceCell::new(),
+        }
+    }
+
+    /// Whether the framework's queued units could take more than half of a resource that is free or
+    /// on offer. A framework that loses an offer may then get no other.
+    pub(crate) fn is_scarce(&self) -> bool {
+        let ledger = self.allocator.ledger();
+        let units = self
+            .queue
+            .task_count(self.framework)
+            .div_ceil(self.unit.tasks.len());
+        self.unit.total().scalars().any(|(name, each)| {
+            let idle = ledger.free().get(name).as_u128() + ledger.offered().get(name).as_u128();
+            units > 1 && 2 * each.as_u128() * units as u128 > idle
+        })
+    }
+
+    /// Returns the agent's offers that give way at this cost or a lower one.
+    pub(crate) fn offers_up_to<'s>(
+        &'s self,
+        agent: &'s ObjectName,
+        max: DisplacementCost,
+    ) -> impl Iterator<Item = &'s TrackedOffer> {
+        let costed = self.costed_offers(agent);
+        costed.filter_map(move |(cost, offer)| (cost <= max).then_some(offer))
+    }
+
+    /// Returns the agent's offers that may give way.
+    pub(crate) fn costed_offers<'s>(
+        &'s self,
+        agent: &'s ObjectName,
+    ) -> impl Iterator<Item = (DisplacementCost, &'s TrackedOffer)> {
+        let offers = self.allocator.offers.on_agent(agent);
+        offers.filter_map(|offer| Some((self.cost(offer)?, offer)))
+    }
+
+    /// Returns `None` if the offer does not give way.
+    fn cost(&self, offer: &TrackedOffer) -> Option<DisplacementCost> {
+        let allocator = self.allocator;
+        let theirs = &offer.target.framework;
+
+        // An offer with an allowed accept may commit at any moment, so it never gives way.
+        if !offer.may_be_accepted() || offer.is_reviewed {
+            return None;
+        }
+        if offer.is_withdrawn() {
+            return Some(DisplacementCost::Nothing);
+        }
+
+        // A scheduler may choose what it could accept. But a victim must not return on the capacity
+        // that it has left for a higher priority.
+        if theirs == self.framework {
+            let priority = self.unit.priority();
+            let is_for_higher = offer
+                .freed_for_priority
+                .is_some_and(|freed_for| freed_for > priority);
+            return (!is_for_higher).then_some(DisplacementCost::Nothing);
+        }
+
+        // The offer was made for a waiting task. It stays if capacity was freed for it, or if the
+        // agent is contended. Otherwise a slow scheduler would lose it again and again.
+        if offer.is_protected_at(allocator.now) {
+            let is_contended = allocator.contention.is_contended(&offer.target.agent);
+            let is_kept = offer.was_freed || is_contended && !offer.fitting.is_empty();
+            return (!is_kept).then_some(DisplacementCost::Preference);
+        }
+
+        Some(if offer.unused_at() <= allocator.now {
+            // The framework has not responded for seconds, and probably has no use for it.
+            DisplacementCost::Nothing
+        } else if allocator.demands.has_launched(theirs) {
+            // The framework does launch tasks, so a fresh offer is likely to be accepted.
+            DisplacementCost::Preference
+        } else if !offer.is_draft && self.is_served_before(offer) {
+            // In DRF order, the task would have got these resources first.
+            DisplacementCost::Nothing
+        } else {
+            DisplacementCost::Load
+        })
+    }
+
+    fn is_served_before(&self, offer: &TrackedOffer) -> bool {
+        let accounts = &self.allocator.accounts;
+        let own = self.contender.get_or_init(|| {
+            self.queue
+                .contender(&accounts.shares, self.framework, self.pool, self.unit)
+        });
+        let theirs = accounts.offer_contender(&offer.target.framework, &offer.pool);
+        accounts.shares.precedence(own, &theirs).is_some()
+    }
+}
