@@ -298,7 +298,10 @@ impl Driver {
     /// Without scores, as from a server of release 0.3.0, the accept still checks the rules.
     async fn read_scores(&self) -> Option<PlacementScores> {
         let frameworks = kube::core::Request::new(Framework::url_path(&(), Some(&self.namespace)));
-        let request = frameworks.get_subresource("scores", &self.framework).ok()?;
+        let mut request = frameworks.get_subresource("scores", &self.framework).ok()?;
+        *request.uri_mut() = format!("{}?agents=all", request.uri().path())
+            .parse()
+            .ok()?;
         let response = timeout(SCORES_TIMEOUT, client::request(&self.client, request))
             .await
             .ok()?;

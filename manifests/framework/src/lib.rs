@@ -19,8 +19,8 @@
 //! }
 //! ```
 //!
-//! The driver watches the framework's offers and tasks, and sends what the scheduler decides. It
-//! declines unused offers, suppresses offers while nothing can start, and reconnects. Of several
+//! The driver watches the framework's tasks, shows the scheduler the agents on which they can run, and sends
+//! what it decides. It takes offers only while there is something to create, and it reconnects. Of several
 //! instances only one is active. The server never launches a task twice, whichever process is killed.
 //!
 //! The crate uses only the API: it links neither the server nor the agent. It needs the role `edit`
@@ -41,6 +41,8 @@ mod unit;
 mod search;
 
 mod scores;
+
+mod effort;
 
 mod change;
 

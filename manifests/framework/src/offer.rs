@@ -7,18 +7,20 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use manifests::accept::{POOL_ANNOTATION, check_offer, check_pool};
-use manifests::kinds::{Offer, OfferSpec, Task};
+use manifests::kinds::{Maintenance, Offer, OfferSpec, Task};
 use manifests::ports;
-use manifests::resources::Resources;
+use manifests::resources::{Ranges, Resources};
 
 use crate::change::LaunchChanges;
-use crate::scores::RoundScores;
+use crate::scores::{CountedLaunch, RoundScores};
+use crate::unit::RoundActivity;
 use crate::{AcceptRefusal, RefusalCause, TaskUnit};
 
 /// An offer takes no further unit once it has this many tasks, so that its accept fits in a transaction.
 const TASKS_MAX: usize = 256;
 
-/// The outstanding offers of one agent, pool and reservation, as one.
+/// What the scheduler can use of one agent, pool and reservation: the outstanding offers, and for pending
+/// tasks also free capacity and the unused offers of other frameworks.
 ///
 /// ```
 /// use stoa_framework::kinds::{Offer, OfferSpec, Task, TaskSpec};
@@ -43,11 +45,15 @@ pub struct AgentOffer {
     attributes: BTreeMap<String, String>,
     namespace: String,
     now: Timestamp,
-    /// The names of the Offers.
+    /// The names of the Offers, if it has any.
     pub(crate) names: Vec<String>,
     pub(crate) free: Resources,
+    /// Set if it has more than its Offers: what the accepted tasks leave of those. Other tasks are chosen.
+    offered: Option<Resources>,
+    pub(crate) load: Option<f64>,
     pub(crate) launches: Vec<PlannedLaunch>,
     pub(crate) scores: Arc<RoundScores>,
+    pub(crate) round: Arc<RoundActivity>,
     /// Whether it has only a part of some gang.
     pub(crate) is_joint: bool,
     pub(crate) declined_for: Option<Duration>,
@@ -55,33 +61,56 @@ pub struct AgentOffer {
     pub(crate) refused: BTreeMap<String, AcceptRefusal>,
 }
 
-/// A task of an accept.
+/// A task of an accept, or one whose agent is chosen.
 #[derive(Debug)]
 pub(crate) struct PlannedLaunch {
     pub(crate) task: Arc<Task>,
     /// The first task of its unit, whose address identifies that.
     pub(crate) unit: Arc<Task>,
     pub(crate) changes: LaunchChanges,
+    pub(crate) is_chosen: bool,
 }
 
 impl AgentOffer {
     /// Wraps an Offer. The driver does that, so only a scheduler's own tests need this.
     #[must_use]
     pub fn new(offer: &Offer, now: Timestamp) -> Self {
-        let mut attributes = offer.spec.labels.clone();
-        attributes.extend(offer.spec.attributes.clone());
+        let namespace = offer.namespace().unwrap_or_default();
         Self {
-            spec: offer.spec.clone(),
+            names: vec![offer.name_any()],
+            offered: None,
+            ..Self::of_capacity(offer.spec.clone(), namespace, now)
+        }
+    }
+
+    /// Wraps free capacity that can be chosen.
+    pub(crate) fn of_capacity(spec: OfferSpec, namespace: String, now: Timestamp) -> Self {
+        let mut attributes = spec.labels.clone();
+        attributes.extend(spec.attributes.clone());
+        Self {
+            free: spec.resources.exact().unwrap_or_default(),
+            spec,
             attributes,
             now,
-            names: vec![offer.name_any()],
-            free: offer.spec.resources.exact().unwrap_or_default(),
+            names: Vec::new(),
+            offered: Some(Resources::default()),
+            load: None,
             launches: Vec::new(),
             scores: Arc::default(),
-            namespace: offer.namespace().unwrap_or_default(),
+            round: Arc::default(),
+            namespace,
             is_joint: false,
             declined_for: None,
             refused: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the free capacity beside its Offers. `capacity` includes those.
+    pub(crate) fn enlarge(&mut self, capacity: &OfferSpec) {
+        let all = capacity.resources.exact().unwrap_or_default();
+        if all != self.free && all.contains(&self.free) {
+            self.offered = Some(std::mem::replace(&mut self.free, all));
+            self.spec.resources = capacity.resources.clone();
         }
     }
 
@@ -95,6 +124,25 @@ impl AgentOffer {
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes.get(name).map(String::as_str)
+    }
+
+    /// Returns the largest fraction of any of the agent's resources that the tasks and reservations of all
+    /// frameworks have requested, from 0 to 1, as the round began. It is `None` in a round without scores.
+    #[must_use]
+    pub const fn load(&self) -> Option<f64> {
+        self.load
+    }
+
+    /// Returns the host ports that the accepted tasks leave.
+    #[must_use]
+    pub fn ports(&self) -> &Ranges {
+        self.free.ports()
+    }
+
+    /// Returns the agent's next maintenance window, or the time of the next reservation that is planned on it.
+    #[must_use]
+    pub const fn maintenance(&self) -> Option<&Maintenance> {
+        self.spec.maintenance.as_ref()
     }
 
     /// Returns the tasks that this round has launched with the offer.
@@ -126,8 +174,8 @@ impl AgentOffer {
         Ok(())
     }
 
-    /// Returns the free resources at once. They are not offered again for this time, unless another
-    /// task becomes ready to start.
+    /// Returns the offered resources at once. They are not offered again for this time, unless another
+    /// task becomes ready to start. Pending tasks can still be launched on the agent in later rounds.
     pub const fn decline(&mut self, refuse: Duration) {
         self.declined_for = Some(refuse);
     }
@@ -156,12 +204,17 @@ impl AgentOffer {
 
     pub(crate) fn may_absorb(&self, other: &Self) -> bool {
         let [own, theirs] = [&self.spec, &other.spec].map(|it| (&it.agent, &it.pool, it.revocable));
-        own == theirs && other.declined_for.is_none()
+        own == theirs
+            && other.declined_for.is_none()
+            && self.offered.is_some() == other.offered.is_some()
     }
 
     /// Takes over the other offer's resources and launches.
     pub(crate) fn absorb(&mut self, other: &mut Self) {
         self.free = self.free.saturating_add(&std::mem::take(&mut other.free));
+        if let Some((own, theirs)) = self.offered.as_mut().zip(other.offered.as_mut()) {
+            *own = own.saturating_add(&std::mem::take(theirs));
+        }
         self.names.append(&mut other.names);
         self.launches.append(&mut other.launches);
         self.is_joint |= other.is_joint;
@@ -170,7 +223,12 @@ impl AgentOffer {
 
     /// Records a launch whose resources are taken already.
     pub(crate) fn push(&mut self, task: &Arc<Task>, unit: &TaskUnit) {
-        self.scores.count(task, &self.spec.agent, 1);
+        let counted = self.counted(task, unit);
+        let is_chosen = counted.is_chosen;
+        self.scores.add(counted);
+        if let Some(left) = self.offered_after(task, unit) {
+            self.offered = Some(left);
+        }
         let changes = unit
             .changes_of(task)
             .map(|it| it.on(&self.spec, &self.namespace));
@@ -178,7 +236,33 @@ impl AgentOffer {
             task: Arc::clone(task),
             unit: Arc::clone(&unit.tasks[0]),
             changes: changes.unwrap_or_default(),
+            is_chosen,
         });
+    }
+
+    /// Describes the launch of the task as the next one.
+    pub(crate) fn counted<'a>(&'a self, task: &'a Task, unit: &TaskUnit) -> CountedLaunch<'a> {
+        CountedLaunch {
+            task,
+            offer: &self.spec,
+            is_chosen: self.would_choose(task, unit),
+        }
+    }
+
+    /// Whether the task's launch would be a choice, because the Offers do not cover it.
+    pub(crate) fn would_choose(&self, task: &Task, unit: &TaskUnit) -> bool {
+        self.offered.is_some() && self.offered_after(task, unit).is_none()
+    }
+
+    /// If it has more than its Offers, and those cover the task, returns what that leaves of them.
+    fn offered_after(&self, task: &Task, unit: &TaskUnit) -> Option<Resources> {
+        if self.names.is_empty() {
+            return None;
+        }
+        let offered = self.offered.as_ref()?;
+        let requested = task.spec.resources.exact().ok()?;
+        let taken = ports::allocate(&task.spec, requested, offered, &unit.fixed_ports).ok()?;
+        Some(offered.saturating_sub(&taken.resources))
     }
 
     fn free_after(&self, free: &Resources, unit: &TaskUnit) -> Result<Resources, AcceptRefusal> {
@@ -198,6 +282,13 @@ impl AgentOffer {
         if self.declined_for.is_some() {
             return Err(RefusalCause::OfferEnded.because("the offer is declined"));
         }
+        if unit.needs_offer() {
+            self.round.lock().needs_offers = true;
+            if self.offered.is_some() {
+                return Err(RefusalCause::InsufficientResources
+                    .because("a launch that creates or deletes objects waits for an offer"));
+            }
+        }
         if self.launches.len() >= TASKS_MAX {
             return Err(RefusalCause::InsufficientResources
                 .because(format!("the offer has {TASKS_MAX} tasks already")));
@@ -216,6 +307,9 @@ impl AgentOffer {
         let taken = ports::allocate(&task.spec, requested, &usable, &unit.fixed_ports)
             .map_err(|all| resource_refusal(RefusalCause::InsufficientResources, &all))?;
         self.check_suits(task)?;
+        if self.would_choose(task, unit) {
+            self.scores.check_choice(task, &self.spec)?;
+        }
         let Some(changes) = unit.changes_of(task) else {
             return Ok(free.saturating_sub(&taken.resources));
         };

@@ -1,12 +1,15 @@
 //! The transactions that carry a scheduler's decisions, and the causes in their rejections.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::FailureStatus;
 use kube::core::response::StatusCause;
 use kube::{Resource, ResourceExt};
 use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{Acceptance, AcceptedTask, Framework, Offer, Refusal};
+use manifests::kinds::{
+    Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Framework, Offer, Refusal, Task,
+};
 use manifests::resources::Resources;
 use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::{Value, json};
@@ -15,7 +18,7 @@ use crate::offer::PlannedLaunch;
 use crate::{AcceptRefusal, AgentOffer, RefusalCause};
 
 /// The shortest filter that the allocator has. Offers are suppressed when they are not wanted.
-const REFUSE: Duration = Duration::from_secs(1);
+pub(crate) const REFUSE: Duration = Duration::from_secs(1);
 
 /// One transaction.
 #[derive(Debug, Default)]
@@ -24,13 +27,27 @@ pub struct DriverRequest {
     pub operations: Vec<TransactionOperation>,
     /// The offer of each accept.
     pub(crate) accepted: Vec<AgentOffer>,
-    /// Whether it is the rest of a refused accept.
+    /// The choice of each operation, if it has those.
+    pub(crate) chosen: Vec<PlannedChoice>,
+    /// Whether it is the rest of a refused request.
     pub(crate) is_retry: bool,
+}
+
+/// A change of one task's choice.
+#[derive(Debug)]
+pub(crate) struct PlannedChoice {
+    pub(crate) task: Arc<Task>,
+    /// The name of its unit.
+    pub(crate) unit: String,
+    /// `None` withdraws it.
+    pub(crate) choice: Option<AgentChoice>,
 }
 
 /// One cause of a rejection, with the indexes that its field names.
 #[derive(Debug)]
 pub(crate) struct LocatedRefusal {
+    /// The index in [`DriverRequest::operations`].
+    pub(crate) operation: Option<usize>,
     /// The index in [`DriverRequest::accepted`].
     pub(crate) accept: Option<usize>,
     pub(crate) task: Option<usize>,
@@ -87,7 +104,27 @@ impl DriverRequest {
         Self {
             operations: changes.chain(accepts).collect(),
             accepted,
-            is_retry: false,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn choose(namespace: &str, chosen: Vec<PlannedChoice>) -> Self {
+        let operations = chosen.iter().map(|planned| {
+            let task = &planned.task;
+            let body = json!(ChoiceRequest {
+                choice: planned.choice.clone(),
+                uid: task.uid(),
+                attempt: task.status.as_ref().map(|status| status.attempt),
+            });
+            TransactionOperation {
+                subresource: Some("choice".to_owned()),
+                ..operation::<Task>(namespace, &task.name_any(), TransactionVerb::Create, body)
+            }
+        });
+        Self {
+            operations: operations.collect(),
+            chosen,
+            ..Self::default()
         }
     }
 
@@ -188,18 +225,22 @@ impl LocatedRefusal {
 
     fn new(request: &DriverRequest, code: u16, given: &StatusCause) -> Self {
         let mut field = given.field.as_str();
-        let origin = take_index(&mut field, "operations[").and_then(|it| request.origin(it));
+        let operation = take_index(&mut field, "operations[");
+        let origin = operation.and_then(|index| request.origin(index));
         let task = take_index(&mut field, "tasks[").or(origin.and_then(|(_, task)| task));
         let offer = take_index(&mut field, "offers[").map_or(0, |n| n + 1);
         // Servers of release 0.2.0 have only the code.
         let by_code = match code {
             _ if code == 403 || given.reason == DYNAMIC_ADMISSION_CAUSE => RefusalCause::Forbidden,
-            404 | 409 if task.is_some() => RefusalCause::TaskNotPending,
+            404 | 409 if task.is_some() || !request.chosen.is_empty() => {
+                RefusalCause::TaskNotPending
+            }
             404 | 409 => RefusalCause::OfferEnded,
             _ => RefusalCause::Invalid,
         };
         let cause = RefusalCause::from_reason(&given.reason).unwrap_or(by_code);
         Self {
+            operation,
             accept: origin.map(|(accept, _)| accept),
             task,
             offer,

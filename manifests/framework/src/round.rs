@@ -9,14 +9,14 @@ use manifests::kinds::{Reservation, ReservationSpec, Task, VolumeObject};
 
 use crate::cache::FrameworkCache;
 use crate::change::RoundChange;
-use crate::{AgentOffer, FrameworkObject, TaskUnit};
+use crate::{AcceptRefusal, AgentOffer, FrameworkObject, RefusalCause, TaskUnit};
 
 /// The state of a framework. Decisions are sent when [`crate::FrameworkScheduler::schedule`] returns.
 #[derive(Debug)]
 pub struct Round<'a> {
-    /// The outstanding offers, which may be reordered. Those that stay unused for two seconds are declined.
+    /// The agents on which pending tasks can run, and the outstanding offers. They may be reordered.
     pub offers: Vec<AgentOffer>,
-    /// The pending tasks, oldest first. Those that cannot start yet fit no offer.
+    /// The pending tasks, in the order of the pool's queue. Those that cannot start yet come last, and fit no offer.
     pub pending: Vec<TaskUnit>,
     pub(crate) cache: &'a FrameworkCache,
     pub(crate) decisions: RoundDecisions,
@@ -32,6 +32,8 @@ pub(crate) struct RoundDecisions {
     pub(crate) changes: Vec<RoundChange>,
     /// The reason of each waiting task.
     pub(crate) waits: RefCell<BTreeMap<String, String>>,
+    /// By task, the agent for which it is to wait. `None` withdraws its choice.
+    pub(crate) choices: RefCell<BTreeMap<String, Option<String>>>,
     pub(crate) wants_offers: bool,
     pub(crate) is_finished: bool,
 }
@@ -103,6 +105,35 @@ impl<'a> Round<'a> {
         self.decisions.waits.borrow_mut().extend(reasons);
     }
 
+    /// Makes the unit wait in the queue for this agent, even if it is full. The unit may preempt there as a
+    /// built-in one would. It stays pending until it is bound, and keeps the choice until it is
+    /// [withdrawn](Self::withdraw) or the unit is launched elsewhere.
+    ///
+    /// # Errors
+    /// The unit cannot start yet, is new, or creates or deletes objects.
+    pub fn choose(&self, unit: &TaskUnit, agent: &str) -> Result<(), AcceptRefusal> {
+        unit.check()?;
+        unit.check_agent(agent)?;
+        if unit.needs_offer() {
+            return Err(RefusalCause::Invalid
+                .because("a launch that creates or deletes objects needs an offer"));
+        }
+        unit.is_launched.set(true);
+        self.set_choice(unit, Some(agent));
+        Ok(())
+    }
+
+    /// Withdraws the unit's [choice](TaskUnit::choice), unless it is bound first.
+    pub fn withdraw(&self, unit: &TaskUnit) {
+        self.set_choice(unit, None);
+    }
+
+    fn set_choice(&self, unit: &TaskUnit, agent: Option<&str>) {
+        let agent = agent.map(str::to_owned);
+        let choices = unit.tasks().map(|task| (task.name_any(), agent.clone()));
+        self.decisions.choices.borrow_mut().extend(choices);
+    }
+
     /// Creates or updates a reservation. Its resources then come in offers that name it. It is
     /// deleted with the Framework.
     pub fn reserve(&mut self, name: &str, spec: ReservationSpec) {
@@ -121,7 +152,7 @@ impl<'a> Round<'a> {
         self.decisions.killed.insert(name.to_owned());
     }
 
-    /// Requests offers although no task is pending. Call it in every round in which the scheduler has
+    /// Requests offers, which pending tasks do not need. Call it in every round in which the scheduler has
     /// [new tasks](TaskUnit::new) to launch.
     pub const fn request_offers(&mut self) {
         self.decisions.wants_offers = true;

@@ -3,34 +3,70 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use manifests::accept::{AgentScore, PlacementScores};
-use manifests::kinds::Task;
+use manifests::accept::{AgentScore, PlacementScores, PoolHeadroom, ScoredTask};
+use manifests::kinds::{OfferSpec, Task};
+use manifests::resources::Resources;
 
 use crate::{AcceptRefusal, RefusalCause};
 
 /// Shared by the offers of a round.
 #[derive(Debug, Default)]
 pub(crate) struct RoundScores {
-    class_by_task: BTreeMap<String, usize>,
+    /// Each listed task's place in the queue, and its class if that is scored.
+    tasks: BTreeMap<String, (usize, Option<usize>)>,
     classes: Vec<BTreeMap<String, AgentScore>>,
+    headroom: BTreeMap<String, PoolHeadroom>,
+    launches: Mutex<LaunchTotals>,
+}
+
+/// What the launches of a round add up to.
+#[derive(Debug, Default)]
+struct LaunchTotals {
     /// The number of launches and their cost, by counter.
-    counters: Mutex<BTreeMap<usize, (i32, f64)>>,
+    counters: BTreeMap<usize, (i32, f64)>,
+    /// By pool: the number of launches, and what they take beyond offers and reservations.
+    pools: BTreeMap<String, (usize, Resources)>,
+}
+
+/// One task's launch, as far as it changes the scores of the next ones.
+#[derive(Clone, Copy)]
+pub(crate) struct CountedLaunch<'a> {
+    pub(crate) task: &'a Task,
+    pub(crate) offer: &'a OfferSpec,
+    /// Whether it is a choice. The pool is charged for an offer already.
+    pub(crate) is_chosen: bool,
 }
 
 impl RoundScores {
     pub(crate) fn new(scores: PlacementScores) -> Self {
-        let tasks = scores.units.into_iter().flatten();
+        let units = scores.units.into_iter().enumerate();
+        let tasks = units.flat_map(|(place, unit)| {
+            let placed = move |task: ScoredTask| (task.name, (place, task.class));
+            unit.into_iter().map(placed)
+        });
         Self {
-            class_by_task: tasks.filter_map(|it| Some((it.name, it.class?))).collect(),
+            tasks: tasks.collect(),
             classes: scores.classes,
-            counters: Mutex::default(),
+            headroom: scores.headroom,
+            launches: Mutex::default(),
         }
+    }
+
+    /// Returns the names of the tasks that are in the allocator's queue.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &String> {
+        self.tasks.keys()
+    }
+
+    /// Returns the task's place in the allocator's queue, or `None` if it is not listed.
+    pub(crate) fn place(&self, task: &Task) -> Option<usize> {
+        let (place, _) = self.tasks.get(task.metadata.name.as_ref()?)?;
+        Some(*place)
     }
 
     /// Returns `None` if the task is not scored.
     pub(crate) fn by_agent(&self, task: &Task) -> Option<&BTreeMap<String, AgentScore>> {
-        self.classes
-            .get(*self.class_by_task.get(task.metadata.name.as_ref()?)?)
+        let (_, class) = self.tasks.get(task.metadata.name.as_ref()?)?;
+        self.classes.get((*class)?)
     }
 
     pub(crate) fn get(&self, task: &Task, agent: &str) -> Option<&AgentScore> {
@@ -39,7 +75,7 @@ impl RoundScores {
 
     /// Returns the cost after the launches so far.
     pub(crate) fn cost(&self, score: &AgentScore) -> Result<f64, AcceptRefusal> {
-        let counters = self.counters();
+        let counters = &self.launches().counters;
         score
             .steps
             .iter()
@@ -51,17 +87,110 @@ impl RoundScores {
             })
     }
 
-    /// Counts a launch (1), or takes it back (-1).
-    pub(crate) fn count(&self, task: &Task, agent: &str, by: i32) {
-        let mut counters = self.counters();
-        for step in self.get(task, agent).into_iter().flat_map(|it| &it.steps) {
-            let (count, cost) = counters.entry(step.counter).or_default();
+    /// Checks that the allocator would bind the task if it were chosen for this free capacity. Nothing would
+    /// refuse such a choice: it would only wait.
+    pub(crate) fn check_choice(&self, task: &Task, offer: &OfferSpec) -> Result<(), AcceptRefusal> {
+        let by_agent = self.by_agent(task).ok_or_else(|| {
+            RefusalCause::InsufficientResources.because("the allocator has not scored the task yet")
+        })?;
+        let score = by_agent.get(&offer.agent);
+        let score = score.ok_or_else(|| unsuitable(by_agent))?;
+        if let Some(refusal) = &score.refusal {
+            return Err(refusal.clone());
+        }
+        self.cost(score)?;
+        self.check_headroom(task, offer)
+    }
+
+    /// Checks that the pool's cap and limits leave enough for the choice of one more task.
+    pub(crate) fn check_headroom(
+        &self,
+        task: &Task,
+        offer: &OfferSpec,
+    ) -> Result<(), AcceptRefusal> {
+        let pool = &offer.pool;
+        let Some(headroom) = self.headroom.get(pool) else {
+            return Ok(());
+        };
+        let launched = self.launches().pools.get(pool).cloned();
+        let (count, taken) = launched.unwrap_or_default();
+        if headroom.tasks.is_some_and(|left| count >= left) {
+            return Err(RefusalCause::MaxRunningReached
+                .because(format!("pool {pool} has reached its maxRunning")));
+        }
+
+        let left = headroom.resources.exact().unwrap_or_default();
+        let left = left.saturating_sub(&taken);
+        let needed = unreserved_request(task, offer);
+        let mut limited = headroom.resources.iter().map(|(name, _)| name);
+        match limited.find(|name| needed.get(name) > left.get(name)) {
+            Some(name) => Err(RefusalCause::InsufficientResources.because(format!(
+                "the limit of pool {pool}, or the guarantees of others, leave too little {name}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Counts a launch.
+    pub(crate) fn add(&self, launch: CountedLaunch<'_>) {
+        let mut totals = self.launches();
+        self.count_steps(&mut totals, launch, 1);
+        let (count, taken) = totals.pools.entry(launch.offer.pool.clone()).or_default();
+        *count += 1;
+        *taken = taken.saturating_add(&launch.new_charge());
+    }
+
+    /// Takes a launch back.
+    pub(crate) fn remove(&self, launch: CountedLaunch<'_>) {
+        let mut totals = self.launches();
+        self.count_steps(&mut totals, launch, -1);
+        let (count, taken) = totals.pools.entry(launch.offer.pool.clone()).or_default();
+        *count -= 1;
+        *taken = taken.saturating_sub(&launch.new_charge());
+    }
+
+    fn count_steps(&self, totals: &mut LaunchTotals, launch: CountedLaunch<'_>, by: i32) {
+        let score = self.get(launch.task, &launch.offer.agent);
+        for step in score.into_iter().flat_map(|score| &score.steps) {
+            let (count, cost) = totals.counters.entry(step.counter).or_default();
             *count += by;
             *cost += f64::from(by) * step.cost;
         }
     }
 
-    fn counters(&self) -> MutexGuard<'_, BTreeMap<usize, (i32, f64)>> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+    fn launches(&self) -> MutexGuard<'_, LaunchTotals> {
+        self.launches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CountedLaunch<'_> {
+    fn new_charge(self) -> Resources {
+        if self.is_chosen {
+            unreserved_request(self.task, self.offer)
+        } else {
+            Resources::default()
+        }
+    }
+}
+
+/// Returns the refusal for an agent that a class's scores leave out: their example, if they have one.
+pub(crate) fn unsuitable(by_agent: &BTreeMap<String, AgentScore>) -> AcceptRefusal {
+    let example = by_agent.values().next();
+    let example = example.and_then(|score| score.refusal.clone());
+    example.unwrap_or_else(|| {
+        RefusalCause::AgentUnsuitable.because("the task cannot run on the agent now")
+    })
+}
+
+/// Returns what counts against limits. A reservation counts already, and revocable CPUs never do.
+fn unreserved_request(task: &Task, offer: &OfferSpec) -> Resources {
+    if offer.reservation.is_some() {
+        return Resources::default();
+    }
+    let requested = task.spec.resources.exact().unwrap_or_default();
+    if offer.revocable {
+        requested.into_revocable()
+    } else {
+        requested
     }
 }

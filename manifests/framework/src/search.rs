@@ -1,18 +1,21 @@
 //! `OfferSearch`: finds the best offer for each task of a unit.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use manifests::kinds::Task;
 use manifests::resources::Resources;
 
+use crate::scores::unsuitable;
 use crate::{AcceptRefusal, AgentOffer, RefusalCause, TaskUnit};
 
 pub(crate) struct OfferSearch<'a> {
-    pub(crate) unit: &'a TaskUnit,
-    pub(crate) offers: &'a mut [AgentOffer],
-    pub(crate) score: &'a mut dyn FnMut(&Task, &AgentOffer) -> Option<f64>,
+    unit: &'a TaskUnit,
+    offers: &'a mut [AgentOffer],
+    score: &'a mut dyn FnMut(&Task, &AgentOffer) -> Option<f64>,
+    /// How many offers it has ranked.
+    comparisons: usize,
 }
 
 /// Compared field by field. The highest is the best.
@@ -46,10 +49,35 @@ enum ChoiceOrder {
 type MemberOffers<'a> = (&'a Arc<Task>, BTreeMap<Option<String>, Vec<usize>>);
 
 impl<'a> OfferSearch<'a> {
+    pub(crate) fn new(
+        unit: &'a TaskUnit,
+        offers: &'a mut [AgentOffer],
+        score: &'a mut dyn FnMut(&Task, &AgentOffer) -> Option<f64>,
+    ) -> Self {
+        Self {
+            unit,
+            offers,
+            score,
+            comparisons: 0,
+        }
+    }
+
     /// Launches all tasks of the unit, or changes nothing.
     pub(crate) fn launch(mut self) -> Result<(), AcceptRefusal> {
+        self.unit.check()?;
+        let Some(round) = &self.unit.round else {
+            return self.search();
+        };
+        let name = self.unit.name();
+        round.lock().effort.check(&name)?;
+        let result = self.search();
+        let effort = &mut round.lock().effort;
+        effort.record(name, self.comparisons, result.is_ok());
+        result
+    }
+
+    fn search(&mut self) -> Result<(), AcceptRefusal> {
         let unit = self.unit;
-        unit.check()?;
         let chosen = match &unit.tasks[..] {
             [task] => vec![(
                 task,
@@ -103,9 +131,16 @@ impl<'a> OfferSearch<'a> {
     }
 
     fn member_offers(&mut self, task: &'a Arc<Task>) -> Result<MemberOffers<'a>, AcceptRefusal> {
+        let all = 0..self.offers.len();
+        // Fail with the task's refusal if it fits nowhere even by itself.
+        self.best(task, all.clone(), ChoiceOrder::Ranked)?;
+        let indexes = match self.rank_scored(task, all.clone()) {
+            Some(ranked) => Vec::from_iter(ranked.into_iter().map(|(_, index)| index)),
+            None => Vec::from_iter(all.filter(|index| self.choice(task, *index).is_ok())),
+        };
+
         let mut by_domain = BTreeMap::<_, Vec<usize>>::new();
-        let attempts = (0..self.offers.len()).map(|index| {
-            self.choice(task, index)?;
+        for index in indexes {
             let offer = &self.offers[index];
             let agent = &offer.spec().agent;
             let domain = match self.unit.colocation {
@@ -113,12 +148,10 @@ impl<'a> OfferSearch<'a> {
                 None => offer
                     .scores
                     .get(task, agent)
-                    .and_then(|it| it.domain.clone()),
+                    .and_then(|score| score.domain.clone()),
             };
             by_domain.entry(domain).or_default().push(index);
-            Ok(0)
-        });
-        highest(attempts, |it| *it)?;
+        }
         Ok((task, by_domain))
     }
 
@@ -134,7 +167,7 @@ impl<'a> OfferSearch<'a> {
             let usable = offers.get(domain).or_else(|| offers.get(&None));
             let choice = self.best(task, usable.into_iter().flatten().copied(), order)?;
             let offer = &mut self.offers[choice.index];
-            offer.scores.count(task, &offer.spec().agent, 1);
+            offer.scores.add(offer.counted(task, self.unit));
             undo.push((
                 task,
                 choice.index,
@@ -145,7 +178,7 @@ impl<'a> OfferSearch<'a> {
         let choices = choices.collect();
         for (task, index, free) in undo.into_iter().rev() {
             let offer = &mut self.offers[index];
-            offer.scores.count(task, &offer.spec().agent, -1);
+            offer.scores.remove(offer.counted(task, self.unit));
             offer.free = free;
         }
         choices
@@ -154,14 +187,79 @@ impl<'a> OfferSearch<'a> {
     fn best(
         &mut self,
         task: &Task,
-        among: impl Iterator<Item = usize>,
+        among: impl Iterator<Item = usize> + Clone,
         order: ChoiceOrder,
     ) -> Result<OfferChoice, AcceptRefusal> {
+        if let ChoiceOrder::Ranked = order
+            && let Some(ranked) = self.rank_scored(task, among.clone())
+        {
+            return self.first_that_fits(task, ranked, among.last());
+        }
         let choices = among.map(|index| self.choice(task, index));
         match order {
-            ChoiceOrder::Ranked => highest(choices, |it| it.rank),
-            ChoiceOrder::Packed => highest(choices, |it| it.share),
+            ChoiceOrder::Ranked => highest(choices, |choice| choice.rank),
+            ChoiceOrder::Packed => highest(choices, |choice| choice.share),
         }
+    }
+
+    /// Ranks the offers on which the allocator allows the task, and that still have its resources. That is much
+    /// cheaper than [`Self::choice`]. Returns `None` if the task is not scored, or its launch changes objects.
+    fn rank_scored(
+        &mut self,
+        task: &Task,
+        among: impl Iterator<Item = usize>,
+    ) -> Option<Vec<(OfferRank, usize)>> {
+        let scores = Arc::clone(&self.offers.first()?.scores);
+        let by_agent = scores.by_agent(task)?;
+        if self.unit.needs_offer() {
+            return None;
+        }
+        let needed = task.spec.resources.exact().ok()?.without_ports();
+
+        let mut ranked = Vec::new();
+        for index in among {
+            let offer = &self.offers[index];
+            let spec = offer.spec();
+            // A reservation may be completed with unreserved resources.
+            let may_suffice = spec.reservation.is_some() || offer.free.contains(&needed);
+            if !may_suffice || offer.declined_for.is_some() {
+                continue;
+            }
+            let allowed = by_agent.get(&spec.agent);
+            let Some(allowed) = allowed.filter(|score| score.refusal.is_none()) else {
+                continue;
+            };
+            if offer.would_choose(task, self.unit) && scores.check_headroom(task, spec).is_err() {
+                continue;
+            }
+            self.comparisons += 1;
+            if let Ok(cost) = scores.cost(allowed)
+                && let Some(score) = (self.score)(task, offer).filter(|score| !score.is_nan())
+            {
+                ranked.push((OfferRank::new(offer, score, cost), index));
+            }
+        }
+        Some(ranked)
+    }
+
+    /// Tries the offers from the highest rank down. Without any, it returns the refusal of the `last` offer.
+    fn first_that_fits(
+        &mut self,
+        task: &Task,
+        mut ranked: Vec<(OfferRank, usize)>,
+        last: Option<usize>,
+    ) -> Result<OfferChoice, AcceptRefusal> {
+        // The best one nearly always fits, so try it before sorting.
+        let best = highest(ranked.iter().map(Ok), |(rank, _)| *rank);
+        let first = best.ok().map(|(_, index)| *index).or(last);
+        let refusal = match self.choice(task, first.ok_or_else(no_offer)?) {
+            Ok(choice) => return Ok(choice),
+            Err(refusal) => refusal,
+        };
+        ranked.sort_by(|(own, _), (other, _)| other.partial_cmp(own).unwrap_or(Ordering::Equal));
+        let mut others = ranked.into_iter().skip(1);
+        let found = others.find_map(|(_, index)| self.choice(task, index).ok());
+        found.ok_or(refusal)
     }
 
     fn choice(&mut self, task: &Task, index: usize) -> Result<OfferChoice, AcceptRefusal> {
@@ -181,11 +279,7 @@ impl<'a> OfferSearch<'a> {
         let share = taken
             .dominant_share(&offer.free)
             .map_or(0.0, |(_, it)| it.to_f64());
-        let rank = OfferRank {
-            score,
-            source: i32::from(spec.reservation.is_some()) - i32::from(spec.revocable),
-            builtin: -cost.unwrap_or(share),
-        };
+        let rank = OfferRank::new(offer, score, cost.unwrap_or(share));
         Ok(OfferChoice {
             index,
             partner,
@@ -224,8 +318,13 @@ impl<'a> OfferSearch<'a> {
             return Ok(None);
         };
         let score = by_agent.get(&offer.spec().agent);
-        let score = score
-            .ok_or_else(|| RefusalCause::OfferEnded.because("the offer is being withdrawn"))?;
+        let score = score.ok_or_else(|| {
+            if offer.names.is_empty() {
+                unsuitable(by_agent)
+            } else {
+                RefusalCause::OfferEnded.because("the offer is being withdrawn")
+            }
+        })?;
         // The launch itself may create the Volume.
         let may_pass = |it: &AcceptRefusal| {
             it.cause == RefusalCause::VolumeUnavailable && !self.unit.changes.0.is_empty()
@@ -238,6 +337,15 @@ impl<'a> OfferSearch<'a> {
 }
 
 impl OfferRank {
+    fn new(offer: &AgentOffer, score: f64, cost: f64) -> Self {
+        let spec = offer.spec();
+        Self {
+            score,
+            source: i32::from(spec.reservation.is_some()) - i32::from(spec.revocable),
+            builtin: -cost,
+        }
+    }
+
     fn plus(self, other: Self) -> Self {
         Self {
             score: self.score + other.score,

@@ -1,6 +1,9 @@
 //! `DriverSession`: the state of an active instance. It calls the scheduler, and returns the requests to send.
 
+mod choices;
+mod demand;
 mod outcomes;
+mod rounds;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,15 +13,14 @@ use client::ListWatchUpdate;
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
 use kube::{Resource, ResourceExt};
-use manifests::accept::{PlacementScores, WaitReasons};
+use manifests::accept::WaitReasons;
 use manifests::kinds::{Framework, Offer, OfferPhase, Reservation, Task, TaskGroup, VolumeObject};
-use serde_json::json;
 
+use self::choices::SentChoice;
+use self::demand::DemandState;
 use crate::cache::FrameworkCache;
-use crate::request::DriverRequest;
-use crate::round::RoundDecisions;
-use crate::scores::RoundScores;
-use crate::{AcceptRefusal, AgentOffer, FrameworkScheduler, RefusalCause, Round, TaskState};
+use crate::effort::SearchEffort;
+use crate::{AcceptRefusal, FrameworkScheduler, TaskState};
 
 /// How long unused offers are kept, so that those of several agents can start a gang. They are then
 /// declined together, and so return together. The allocator would rescind them after 5 s.
@@ -26,9 +28,6 @@ const HOLD: SignedDuration = SignedDuration::from_secs(2);
 
 /// How long a task that the server has refused does not fit that agent.
 const REFUSAL_MEMORY: SignedDuration = SignedDuration::from_secs(10);
-
-/// The same for a pool at its `maxRunning`, which any task's end changes.
-const CAP_MEMORY: SignedDuration = SignedDuration::from_secs(1);
 
 /// The longest wait for the watch to show a write.
 const WATCH_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
@@ -51,11 +50,11 @@ pub struct DriverSession {
     refused: BTreeMap<String, BTreeMap<String, (AcceptRefusal, Timestamp)>>,
     /// When a write of each object was last refused.
     refused_writes: BTreeMap<String, Timestamp>,
-    /// The units that could start in the last round. `None` stands for [`Round::request_offers`].
-    wanted: BTreeSet<Option<String>>,
-    /// Whether offers may be suppressed, or withheld after a decline.
-    needs_revive: bool,
-    revived: i64,
+    /// By task. Those that may still wait for their binding.
+    sent_choices: BTreeMap<String, SentChoice>,
+    demand: DemandState,
+    /// What the next round starts with.
+    effort: SearchEffort,
     /// The reasons in the Framework, if they are known, and when they were sent.
     waits: Option<WaitReasons>,
     waits_sent_at: Timestamp,
@@ -74,8 +73,7 @@ impl DriverSession {
         Self {
             namespace: framework.namespace().unwrap_or_default(),
             framework: framework.clone(),
-            needs_revive: true,
-            revived: framework.spec.demand.as_ref().map_or(0, |it| it.revived),
+            demand: DemandState::new(framework),
             waits: (!framework
                 .annotations()
                 .contains_key(WaitReasons::ANNOTATION))
@@ -88,7 +86,8 @@ impl DriverSession {
             written_at: Timestamp::default(),
             refused: BTreeMap::new(),
             refused_writes: BTreeMap::new(),
-            wanted: BTreeSet::new(),
+            sent_choices: BTreeMap::new(),
+            effort: SearchEffort::default(),
             waits_sent_at: Timestamp::default(),
             warned_at: BTreeMap::new(),
             round_time: std::time::Duration::ZERO,
@@ -167,8 +166,7 @@ impl DriverSession {
     pub fn wants_scores(&self, now: Timestamp) -> bool {
         let mut tasks = self.cache.tasks.records().values();
         self.is_current(now)
-            && self.has_offers()
-            && tasks.any(|it| progress(it).state == TaskState::Pending)
+            && (self.has_offers() || tasks.any(|task| progress(task).state == TaskState::Pending))
     }
 
     /// Whether it has offers to which it has not responded.
@@ -184,121 +182,9 @@ impl DriverSession {
     /// Whether the cache shows the earlier rounds' writes.
     fn is_current(&self, now: Timestamp) -> bool {
         let has_observed = self.unobserved.is_empty() && self.unobserved_changes.is_empty();
-        self.cache.is_synced() && (has_observed || has_passed(WATCH_TIMEOUT, self.written_at, now))
-    }
-
-    pub(crate) fn round(&self, scores: PlacementScores, now: Timestamp) -> Round<'_> {
-        Round {
-            offers: self.offers(&Arc::new(RoundScores::new(scores)), now),
-            pending: self.cache.pending(now),
-            cache: &self.cache,
-            decisions: RoundDecisions::default(),
-            now,
-        }
-    }
-
-    /// Runs a round, unless the cache is behind. `now` is a time before the scores were requested.
-    pub fn step(
-        &mut self,
-        scheduler: &mut dyn FrameworkScheduler,
-        scores: PlacementScores,
-        now: Timestamp,
-    ) -> Vec<DriverRequest> {
-        if !self.is_current(now) {
-            return Vec::new();
-        }
-        self.unobserved.clear();
-        self.unobserved_changes.clear();
-        self.refused.retain(|_, tasks| {
-            tasks.retain(|_, (refusal, at)| {
-                let is_cap = refusal.cause == RefusalCause::MaxRunningReached;
-                !has_passed(if is_cap { CAP_MEMORY } else { REFUSAL_MEMORY }, *at, now)
-            });
-            !tasks.is_empty()
-        });
-        let mut round = self.round(scores, now);
-        let ready = round.pending.iter().filter(|unit| unit.blocked.is_none());
-        let mut wanted: BTreeSet<_> = ready.map(|unit| Some(unit.name())).collect();
-        scheduler.schedule(&mut round);
-        let Round {
-            offers, decisions, ..
-        } = round;
-        wanted.extend(decisions.wants_offers.then_some(None));
-        self.is_finished = decisions.is_finished;
-        let mut requests = self.respond(offers, wanted, now);
-        requests.extend(self.writes(decisions, now));
-        requests
-    }
-
-    fn offers(&self, scores: &Arc<RoundScores>, now: Timestamp) -> Vec<AgentOffer> {
-        let mut merged = BTreeMap::<_, AgentOffer>::new();
-        let all = self.cache.offers.records().iter();
-        for (_, offer) in all.filter(|(name, _)| !self.ended_offers.contains(*name)) {
-            let spec = &offer.spec;
-            // Reserved resources come first, and revocable ones last.
-            let order = (spec.revocable, spec.reservation.is_none());
-            merged
-                .entry((order, &spec.agent, &spec.pool, &spec.reservation))
-                .and_modify(|it| it.merge(offer))
-                .or_insert_with(|| AgentOffer::new(offer, now));
-        }
-        for offer in merged.values_mut() {
-            offer.scores = Arc::clone(scores);
-            let refused = self.refused.get(&offer.spec().agent).into_iter().flatten();
-            offer.refused = refused
-                .map(|(task, (why, _))| (task.clone(), why.clone()))
-                .collect();
-        }
-        merged.into_values().collect()
-    }
-
-    /// Returns the accepts and declines, and the change of the Framework's demand.
-    fn respond(
-        &mut self,
-        offers: Vec<AgentOffer>,
-        wanted: BTreeSet<Option<String>>,
-        now: Timestamp,
-    ) -> Vec<DriverRequest> {
-        let (mut unused, used): (Vec<_>, Vec<_>) =
-            offers.into_iter().partition(|it| it.launches.is_empty());
-        let since = self.held_since.unwrap_or(now);
-        let is_due = self.is_finished || has_passed(HOLD, since, now);
-        self.held_since = (!is_due && !unused.is_empty()).then_some(since);
-        unused.retain(|offer| is_due || offer.declined_for.is_some());
-        let is_idle = wanted.is_empty() && used.is_empty() && !unused.is_empty();
-        let mut requests = Vec::from_iter(self.update_demand(wanted, is_idle));
-        self.needs_revive |= !unused.is_empty() || used.iter().any(|it| it.declined_for.is_some());
-        for offer in unused {
-            let names = offer.names.iter();
-            requests
-                .extend(names.map(|name| DriverRequest::decline(&self.namespace, name, &offer)));
-            self.ended_offers.extend(offer.names);
-        }
-        let (joint, single): (Vec<_>, Vec<_>) = used.into_iter().partition(|it| it.is_joint);
-        let together = single.into_iter().map(|it| vec![it]).chain([joint]);
-        let together = together.filter(|offers| !offers.is_empty());
-        requests.extend(together.map(|offers| DriverRequest::accept(&self.framework, offers)));
-        requests
-    }
-
-    fn update_demand(
-        &mut self,
-        wanted: BTreeSet<Option<String>>,
-        is_idle: bool,
-    ) -> Option<DriverRequest> {
-        let has_new_work = !wanted.is_subset(&self.wanted);
-        self.wanted = wanted;
-        // The next scheduler may not use this library, so the last round leaves offers on.
-        let demand = if self.needs_revive && (has_new_work || self.is_finished) {
-            self.needs_revive = false;
-            self.revived += 1;
-            json!({"suppressed": false, "revived": self.revived})
-        } else if is_idle && !self.is_finished {
-            json!({"suppressed": true})
-        } else {
-            return None;
-        };
-        Some(self.patch_framework(json!({"spec": {"demand": demand}})))
+        self.cache.is_synced()
+            && (has_observed || has_passed(WATCH_TIMEOUT, self.written_at, now))
+            && !self.awaits_choices(now)
     }
 }
 

@@ -21,7 +21,6 @@ use client::ListWatchUpdate::Item;
 use jiff::Timestamp;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::{Resource, ResourceExt};
-use manifests::accept::PlacementScores;
 use manifests::kinds::{Framework, FrameworkSpec, Offer, Reservation, Task, TaskGroup};
 use manifests::resources::ResourceList;
 use manifests::{codec, decode};
@@ -58,6 +57,8 @@ pub struct RoundOutcome {
     pub created: Vec<FrameworkObject>,
     /// The deleted objects, such as `volumes/data-0`.
     pub deleted: BTreeSet<String>,
+    /// The tasks that [`Round::choose`] has made wait, each with its agent; or with `None`, whose choice is withdrawn.
+    pub choices: BTreeMap<String, Option<String>>,
     /// The killed tasks.
     pub killed: BTreeSet<String>,
     /// The agents of the offers that were declined at once.
@@ -157,7 +158,7 @@ impl RoundBuilder {
     /// Returns the round.
     #[must_use]
     pub fn build(&self) -> Round<'_> {
-        self.session.round(PlacementScores::default(), self.now)
+        self.session.unscored_round(self.now)
     }
 
     /// Calls the scheduler as an instance does that has become active: `on_update` for every task, and then `schedule`.
@@ -177,6 +178,7 @@ impl RoundOutcome {
         let mut changes = decisions.changes;
         let mut outcome = Self {
             waiting: decisions.waits.into_inner(),
+            choices: decisions.choices.into_inner(),
             killed: decisions.killed,
             wants_offers: decisions.wants_offers,
             is_finished: decisions.is_finished,

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kube::{Resource, ResourceExt};
 use manifests::accept::GangId;
@@ -12,6 +12,7 @@ use manifests::ports;
 use manifests::resources::{Ranges, Resources};
 
 use crate::change::{LaunchChanges, RoundChange};
+use crate::effort::SearchEffort;
 use crate::search::{OfferSearch, no_offer};
 use crate::{AcceptRefusal, AgentOffer, FrameworkObject, RefusalCause};
 
@@ -27,6 +28,32 @@ pub struct TaskUnit {
     pub(crate) is_launched: Cell<bool>,
     /// They go with the first task.
     pub(crate) changes: LaunchChanges,
+    /// Set if a round has shown it as pending.
+    pub(crate) round: Option<Arc<RoundActivity>>,
+}
+
+/// What the units and offers of one round record for the driver.
+#[derive(Debug, Default)]
+pub(crate) struct RoundActivity(Mutex<RecordedActivity>);
+
+#[derive(Debug, Default)]
+pub(crate) struct RecordedActivity {
+    /// Whether the scheduler has prepared or tried a launch that only an accept can make.
+    pub(crate) needs_offers: bool,
+    pub(crate) effort: SearchEffort,
+}
+
+impl RoundActivity {
+    pub(crate) fn new(effort: SearchEffort) -> Self {
+        Self(Mutex::new(RecordedActivity {
+            needs_offers: false,
+            effort,
+        }))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, RecordedActivity> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The rule of a TaskGroup with the placement `SameAgent`.
@@ -55,6 +82,7 @@ impl TaskUnit {
             colocation: None,
             is_launched: Cell::new(false),
             changes: LaunchChanges::default(),
+            round: None,
         }
     }
 
@@ -67,6 +95,13 @@ impl TaskUnit {
     #[must_use]
     pub fn name(&self) -> String {
         self.tasks[0].name_any()
+    }
+
+    /// Returns the agent for which its first task waits, after [`crate::Round::choose`] or a launch that the
+    /// allocator could not bind at once. That task's `status.waiting` says why.
+    #[must_use]
+    pub fn choice(&self) -> Option<&str> {
+        Some(&self.tasks[0].status.as_ref()?.choice.as_ref()?.agent)
     }
 
     /// Returns the sum of the tasks' requests.
@@ -96,11 +131,24 @@ impl TaskUnit {
     /// pool. That task uses the Reservation, and so does a Volume if it has `disk`.
     pub fn create(&mut self, object: impl Into<FrameworkObject>) {
         self.changes.0.push(RoundChange::Create(object.into()));
+        self.request_offers();
     }
 
     /// Deletes an object that the round shows, if and only if the unit is launched in this round.
     pub fn delete<K: Resource<DynamicType = ()>>(&mut self, object: &K) {
         self.changes.0.extend(RoundChange::deletion(object));
+        self.request_offers();
+    }
+
+    /// Whether only an accept can launch it. A choice names a task that exists, and writes nothing else.
+    pub(crate) fn needs_offer(&self) -> bool {
+        !self.changes.0.is_empty() || self.tasks[0].metadata.uid.is_none()
+    }
+
+    fn request_offers(&self) {
+        if let Some(round) = &self.round {
+            round.lock().needs_offers = true;
+        }
     }
 
     /// Launches the unit on the offers that the built-in scheduler would choose: by reservations, preferences,
@@ -123,13 +171,7 @@ impl TaskUnit {
         offers: &mut [AgentOffer],
         mut score: impl FnMut(&Task, &AgentOffer) -> Option<f64>,
     ) -> Result<(), AcceptRefusal> {
-        let score = &mut score;
-        OfferSearch {
-            unit: self,
-            offers,
-            score,
-        }
-        .launch()
+        OfferSearch::new(self, offers, &mut score).launch()
     }
 
     /// Launches the unit on the first offer that it fits. If there is none, it tries each reserved offer
@@ -140,7 +182,12 @@ impl TaskUnit {
     /// The refusal of the last offer. No offer has changed.
     pub fn first_fit(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
         self.check()?;
-        match first_success(offers.iter_mut().map(|offer| offer.accept(self))) {
+        // A refusal is costly to describe, so skip the offers that are too small, except the last.
+        let needed = self.resources().without_ports();
+        let count = offers.len();
+        let all = offers.iter_mut().enumerate();
+        let tried = all.filter(|(at, offer)| offer.free.contains(&needed) || at + 1 == count);
+        match first_success(tried.map(|(_, offer)| offer.accept(self))) {
             Err(_) if self.combine(offers) => Ok(()),
             Err(_) if self.tasks.len() > 1 && self.colocation.is_none() => self.spread(offers),
             accepted => accepted,
@@ -168,11 +215,14 @@ impl TaskUnit {
     }
 
     fn spread(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
+        // The search does not move the offers, so an address identifies one.
         let mut positions = BTreeMap::new();
         for (position, offer) in (0..).zip(&*offers) {
-            positions.insert(offer.names.clone(), f64::from(position));
+            positions.insert(std::ptr::from_ref(offer), f64::from(position));
         }
-        self.best_fit_by(offers, |_, offer| Some(-*positions.get(&offer.names)?))
+        self.best_fit_by(offers, |_, offer| {
+            Some(-*positions.get(&std::ptr::from_ref(offer))?)
+        })
     }
 
     /// Returns the changes that go with the launch of this task.

@@ -24,6 +24,7 @@ const SLOW_ROUND: Duration = Duration::from_secs(1);
 impl DriverSession {
     /// Records that a request was applied.
     pub fn on_applied(&mut self, request: &DriverRequest, now: Timestamp) {
+        self.on_choices_applied(request, now);
         for offer in &request.accepted {
             self.ended_offers.extend(offer.names.iter().cloned());
             let named = offer.launched().filter(|it| it.metadata.name.is_some());
@@ -48,6 +49,9 @@ impl DriverSession {
         scheduler: &mut dyn FrameworkScheduler,
         now: Timestamp,
     ) -> Option<DriverRequest> {
+        if !request.chosen.is_empty() {
+            return self.on_choices_rejected(request, failure, scheduler, now);
+        }
         let mut refused_units = BTreeSet::new();
         for located in LocatedRefusal::all(&request, failure) {
             if request.accepted.is_empty() {
@@ -109,8 +113,7 @@ impl DriverSession {
     ) {
         let target = &request.operations[0].target;
         if target.resource == Framework::plural(&()) {
-            self.needs_revive = true;
-            self.wanted.clear();
+            self.demand.on_write_rejected();
             self.waits
                 .take_if(|_| request.operations[0].body.get("metadata").is_some());
         }

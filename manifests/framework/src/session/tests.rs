@@ -3,9 +3,11 @@
 use client::FailureStatus;
 use manifests::codec::from_value;
 use manifests::kinds::{GroupPlacement, ReservationSpec, VolumeSpec};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::*;
+use crate::request::DriverRequest;
+use crate::{RefusalCause, Round};
 
 #[derive(Default)]
 struct RecordingScheduler {
@@ -64,7 +66,7 @@ impl SchedulerSessionFixture {
             scheduler: RecordingScheduler::default(),
             requests: Vec::new(),
         };
-        it.session.needs_revive = false;
+        it.session.demand.needs_revive = false;
         it.session.on_volume(&ListWatchUpdate::Synced("1".into()));
         it.session.on_offer(&ListWatchUpdate::Synced("1".into()));
         it.session.on_group(&ListWatchUpdate::Synced("1".into()));

@@ -44,7 +44,7 @@ impl DriverSession {
     pub(crate) fn handover(&self) -> DriverRequest {
         self.patch_framework(json!({
             "metadata": {"annotations": {WaitReasons::ANNOTATION: null}},
-            "spec": {"demand": {"suppressed": false}},
+            "spec": {"demand": {"suppressed": false, "choosesAgents": null}},
         }))
     }
 

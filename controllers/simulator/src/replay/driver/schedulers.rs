@@ -144,7 +144,7 @@ impl ReplayDriver<'_> {
         let now = txn::timestamp(self.now_ms);
         let scores = session.wants_scores(now).then(|| {
             self.core
-                .scores(&key, ScoreScope::Offers, self.now_ms.into())
+                .scores(&key, ScoreScope::AllAgents, self.now_ms.into())
         });
         for request in session.step(&mut **scheduler, scores.flatten().unwrap_or_default(), now) {
             let mut next = Some(request);
