@@ -10,6 +10,7 @@ mod cycles;
 mod fixtures;
 mod leader;
 pub(crate) mod rounds;
+mod scores;
 mod server;
 mod waiting;
 
@@ -119,6 +120,7 @@ pub async fn run(options: &Options, progress: BenchProgress<'_>) -> TestResult<V
         measurements.extend(waiting::measure(options, progress)?);
         // The mode of a server that has just listed a large cluster.
         HeapMode::Fast.apply();
+        measurements.extend(scores::measure(options, progress)?);
         for frameworks in &options.frameworks {
             measurements.extend(cycles::measure(options, *frameworks, progress)?);
         }

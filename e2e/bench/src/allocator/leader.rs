@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use controllers::core::{ControllerCore, CoreSettings};
+use controllers::core::{ControllerCore, CoreSettings, ScoreScope};
 use controllers::effect::{BatchId, Effect};
 use controllers::event::Event;
 use controllers::model::{NamespaceContents, ObjectKey};
 use controllers::object_cache::RESOURCE_TYPES;
+use harness::objects::NAMESPACE;
 use harness::{TestError, TestResult};
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
@@ -94,6 +95,20 @@ impl SimulatedLeader {
     /// Returns the controllers' CPU time so far.
     pub(super) fn total_cpu_time(&self) -> Duration {
         self.timed.cpu_time
+    }
+
+    /// Returns the framework's scores for all agents, as JSON. The encoding counts as CPU time too.
+    pub(super) fn encoded_scores(&mut self, framework: &str) -> TestResult<String> {
+        let timed = &mut self.timed;
+        let key = ObjectKey::new(NAMESPACE, framework);
+        let start = thread_cpu_time();
+        let scores = timed
+            .core
+            .scores(&key, ScoreScope::AllAgents, timed.now_ms.into());
+        let encoded = serde_json::to_string(&scores)?;
+        drop(scores);
+        timed.cpu_time += thread_cpu_time().saturating_sub(start);
+        Ok(encoded)
     }
 
     /// Delivers pending watch events, then runs the controllers.
