@@ -77,6 +77,9 @@ fn what_if(args: &Args, change: &WeightChange) -> CliResult {
             snapshot.add(object).map_err(failed)?;
         }
     }
+    for note in &snapshot.notes {
+        output::note(&format!("note: {note}"));
+    }
     let effect = snapshot.what_if(change, &|| false).map_err(failed)?;
     match &args.output {
         Some(form) => form.print(&json!(effect), "simulation"),

@@ -5,7 +5,7 @@
 //!
 //! To try a scheduler of `stoa-framework`, read a plan with [`PlanFiles`] and call [`compare`].
 //!
-//! Start reading at `replay.rs`. `server.rs` is the model.
+//! Start reading at `replay.rs`. `server.rs` is the model, and `scheduler.rs` runs an external scheduler.
 //!
 //! `tests/traces` replays each trace format. The allocator's scenarios in `e2e/simulation` compare
 //! the model with the real verbs.
@@ -17,6 +17,8 @@
 pub mod replay;
 
 pub mod server;
+
+pub mod scheduler;
 
 mod edge;
 

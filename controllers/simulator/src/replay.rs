@@ -31,8 +31,8 @@ pub use driver::run;
 pub use driver::what_if::{
     AllocatorSnapshot, WeightChange, WhatIf, WhatIfPool, WhatIfShare, WhatIfTask, WhatIfTasks,
 };
-pub use plan::ReplayPlan;
-pub use report::{ReplayReport, WaitStats};
+pub use plan::{ReplayPlan, SchedulerModel};
+pub use report::{ReplayReport, SchedulerReport, WaitStats};
 pub use trace::{TraceError, TraceFormat, TraceReader};
 
 /// Why a plan cannot be replayed.

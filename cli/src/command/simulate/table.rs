@@ -15,6 +15,10 @@ pub(super) fn render(report: &ReplayReport) -> String {
         "{}: {} tasks arrived, {} finished, {} running and {} pending at the end",
         report.lasted, tasks.arrived, tasks.finished, tasks.running, tasks.waiting
     )];
+    if !report.schedulers.is_empty() {
+        let lines = report.schedulers.iter().map(ToString::to_string);
+        parts.push(lines.collect::<Vec<_>>().join("\n"));
+    }
     if !report.worst.is_empty() {
         parts.push(worst_jobs(report));
     }

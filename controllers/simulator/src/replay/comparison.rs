@@ -1,5 +1,6 @@
 //! `SchedulerComparison`: one plan under the built-in scheduler and under an external one.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::Serialize;
@@ -11,25 +12,31 @@ use super::{ReplayError, ReplayPlan, ReplayReport};
 /// Two reports of the same plan. It prints as a table.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct SchedulerComparison {
-    /// With the built-in scheduler, as `stoa simulate` reports it.
+    /// With the built-in scheduler in place of the external schedulers.
     pub builtin: ReplayReport,
     /// With the external schedulers.
     pub external: ReplayReport,
 }
 
-/// Replays the plan twice. `new_scheduler` gets the name of each framework, and returns its scheduler for the
-/// second run, or `None` to leave it to the built-in one.
+/// Replays the plan twice. `new_scheduler` gets the name of each framework, and returns the scheduler to
+/// compare with the built-in one, or `None` to run it as `stoa simulate` does both times.
 ///
 /// # Errors
 /// As for [`run`].
 pub fn compare<S: FrameworkScheduler + 'static>(
-    plan: ReplayPlan,
+    mut plan: ReplayPlan,
     mut new_scheduler: impl FnMut(&str) -> Option<S>,
 ) -> Result<SchedulerComparison, ReplayError> {
-    Ok(SchedulerComparison {
-        builtin: run(plan.clone())?,
-        external: run_with(plan, &mut |name| Some(Box::new(new_scheduler(name)?)))?,
-    })
+    let mut compared = BTreeSet::new();
+    let external = run_with(plan.clone(), &mut |name| {
+        let scheduler = new_scheduler(name)?;
+        compared.insert(name.to_owned());
+        Some(Box::new(scheduler))
+    })?;
+
+    plan.use_builtin(|name| compared.contains(name));
+    let builtin = run(plan)?;
+    Ok(SchedulerComparison { builtin, external })
 }
 
 impl fmt::Display for SchedulerComparison {
@@ -59,6 +66,8 @@ impl fmt::Display for SchedulerComparison {
         row("fairness", &|it| percent(it.fairness.mean))?;
         row("evictions", &|it| {
             it.evictions.values().sum::<u64>().to_string()
-        })
+        })?;
+        let mut modelled = self.external.schedulers.iter();
+        modelled.try_for_each(|scheduler| write!(f, "\n{scheduler}"))
     }
 }

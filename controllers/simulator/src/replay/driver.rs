@@ -60,7 +60,7 @@ pub(super) fn run_with(
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
     }
-    driver.start_schedulers(new_scheduler);
+    driver.start_schedulers(&plan, new_scheduler);
     driver.hosts = ReplayHosts::new(&driver.server, plan.host_start().ms());
     driver.hosts.run_due(&mut driver.server);
     driver.run_until_idle()?;
@@ -70,6 +70,7 @@ pub(super) fn run_with(
     let meter = driver.agents.close(driver.now_ms);
     Ok(ReplayReport {
         agent_groups: driver.hosts.reports(),
+        schedulers: driver.schedulers.reports,
         ..meter.report(&driver.core.cache, plan.notes)
     })
 }
@@ -149,7 +150,9 @@ impl<'a> ReplayDriver<'a> {
             let last_ms = match end_ms {
                 Some(end_ms) => end_ms,
                 None if next_ms.is_some() => u64::MAX,
-                None => quiet_ms.saturating_add(IDLE_TIMEOUT_MS + self.hosts.idle_ms),
+                None => quiet_ms
+                    .saturating_add(IDLE_TIMEOUT_MS + self.hosts.idle_ms)
+                    .saturating_add(self.schedulers.delay_ms()),
             };
             let due_ms = next_ms
                 .into_iter()
@@ -169,7 +172,7 @@ impl<'a> ReplayDriver<'a> {
                 self.apply_host_event(key, agent.as_ref())?;
             }
             while let Some(job) = jobs.next_if(|job| job.at_ms <= past_ms) {
-                self.submit(job)?;
+                self.submit_job(job)?;
             }
             self.hosts.run_due(&mut self.server);
             self.finish_due_tasks();
@@ -225,7 +228,7 @@ impl<'a> ReplayDriver<'a> {
     }
 
     /// Creates a job's task or group.
-    fn submit(&mut self, job: &ReplayJob) -> Result<(), ReplayError> {
+    fn submit_job(&mut self, job: &ReplayJob) -> Result<(), ReplayError> {
         let (resource, object) = job.object();
         // The server model would replace a group.
         if self.server.objects.get(resource, &job.key).is_some() {

@@ -217,6 +217,7 @@ impl ReplayMeter {
             pools,
             classes,
             agent_groups: Vec::new(),
+            schedulers: Vec::new(),
             evictions: self.evictions,
             lost: Span::from_ms(self.lost_ms),
             course,

@@ -12,12 +12,14 @@
 //! spec:
 //!   until: 24h
 //!   agents: [{name: node, count: 20, resources: {cpus: 16, mem: 64Gi}, attributes: {rack: r1}}]
+//!   frameworks: [{name: f, model: Slow, roundTime: 3s}]
 //!   tasks:
 //!   - {name: report, count: 500, at: 8h, every: 1m..3m, lasts: 5m..20m, spec: {framework: f, resources: {cpus: 2}}}
 //! ```
 
 mod entry;
 mod import;
+mod schedulers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +38,8 @@ use crate::server::key_of;
 
 pub(super) use entry::agent;
 use entry::{AgentSetSpec, TaskSetSpec};
+use schedulers::FrameworkApi;
+pub use schedulers::SchedulerModel;
 
 /// Maximum number of tasks. This many fit in the memory of a small host.
 const TASKS_MAX: usize = 1_000_000;
@@ -58,6 +62,10 @@ pub struct ReplayPlan {
     host_start: Option<Span>,
     /// The group of each imported task that has one.
     imported_members: BTreeMap<ObjectKey, ObjectKey>,
+    /// The external frameworks among the manifests.
+    external: BTreeMap<ObjectKey, FrameworkApi>,
+    /// The stated model of each framework's scheduler.
+    models: BTreeMap<ObjectKey, SchedulerModel>,
     /// Messages about input that was ignored.
     pub notes: Vec<String>,
 }
@@ -72,6 +80,8 @@ struct SimulationSpec {
     host_start: Option<Span>,
     #[serde(default)]
     agents: Vec<Value>,
+    #[serde(default)]
+    frameworks: Vec<Value>,
     #[serde(default)]
     tasks: Vec<Value>,
 }
@@ -122,6 +132,12 @@ impl ReplayPlan {
                     problems.push(problem(document, &path, text));
                 }
                 Err(text) => problems.push(problem(document, &path, text)),
+            }
+        }
+        for (index, value) in spec.frameworks.iter().enumerate() {
+            if let Err(text) = self.add_model(value) {
+                let path = format!("spec.frameworks[{index}]");
+                problems.push(problem(document, &path, text));
             }
         }
         for (index, value) in spec.tasks.iter().enumerate() {
@@ -179,7 +195,8 @@ impl ReplayPlan {
         let known = self.keys("frameworks");
         let named = self
             .specs()
-            .filter_map(|(key, spec)| Some(key.sibling(spec["framework"].as_str()?)));
+            .filter_map(|(key, spec)| Some(key.sibling(spec["framework"].as_str()?)))
+            .chain(self.models.keys().cloned());
         let missing: BTreeSet<ObjectKey> = named.filter(|key| !known.contains(key)).collect();
         for key in missing {
             let spec = json!({ "pool": &*key.name });

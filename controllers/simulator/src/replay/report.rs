@@ -2,9 +2,12 @@
 //! cluster, from 0 to 1.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use manifests::duration::Span;
 use serde::Serialize;
+
+use super::plan::SchedulerModel;
 
 /// The results of a simulation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -31,6 +34,9 @@ pub struct ReplayReport {
     /// The cost of each AgentGroup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agent_groups: Vec<AgentGroupReport>,
+    /// What stood in for each external scheduler.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schedulers: Vec<SchedulerReport>,
     /// Number of evictions by reason.
     pub evictions: BTreeMap<String, u64>,
     /// Total run time lost to evictions.
@@ -40,6 +46,34 @@ pub struct ReplayReport {
     /// Messages about input that was ignored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+}
+
+/// The model of one framework's scheduler. It prints as a sentence.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SchedulerReport {
+    /// Namespace and name.
+    pub framework: String,
+    /// How it behaved.
+    #[serde(flatten)]
+    pub model: SchedulerModel,
+    /// Whether no Simulation states the model.
+    pub is_default: bool,
+    /// Whether the real framework uses the Mesos API, which no model does.
+    pub is_mesos: bool,
+}
+
+impl fmt::Display for SchedulerReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "framework {} ran with {}", self.framework, self.model)?;
+        if self.is_mesos {
+            f.write_str(", not through the Mesos API")?;
+        }
+        if self.is_default {
+            f.write_str("; choose another model in a Simulation's `frameworks`")?;
+        }
+        Ok(())
+    }
 }
 
 /// Task counts of a simulation.

@@ -44,6 +44,27 @@ pub fn decline(
     server.store("offers", key, offer)
 }
 
+/// Applies a scheduler's transaction, in which the accepts come last.
+///
+/// # Errors
+/// The status of the refusal.
+pub fn transact(
+    server: &mut ServerModel,
+    mut operations: Vec<TransactionOperation>,
+    reviewer: &mut dyn FnMut(LaunchReview) -> LaunchVerdict,
+) -> Result<(), FailureStatus> {
+    let accepts: Vec<_> = operations
+        .extract_if(.., |operation| {
+            operation.subresource.as_deref() == Some("accept")
+        })
+        .map(|TransactionOperation { target, body, .. }| {
+            let namespace = target.namespace.unwrap_or_default();
+            (ObjectKey::new(&namespace, &target.name), body)
+        })
+        .collect();
+    accept_all(server, &operations, &accepts, reviewer)
+}
+
 /// Accepts offers, all or none: binds the existing tasks that a body names, and creates the inline ones.
 /// The `earlier` operations are a part of the same transaction.
 ///

@@ -20,7 +20,7 @@ pub struct WatchedObjects {
     objects: BTreeMap<String, BTreeMap<ObjectKey, Value>>,
     streams: BTreeMap<String, VecDeque<Event>>,
     /// Every change with its resource, if external schedulers watch too.
-    pub(crate) changes: Option<Vec<(String, ListWatchUpdate<Value>)>>,
+    changes: Option<Vec<(String, ListWatchUpdate<Value>)>>,
 }
 
 /// What undoes one change.
@@ -61,6 +61,17 @@ impl WatchedObjects {
     pub fn all(&self, resource: &str) -> impl Iterator<Item = &Value> {
         let objects = self.objects.get(resource);
         objects.into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// Keeps all further changes for [`Self::take_changes`].
+    pub fn record_changes(&mut self) {
+        self.changes.get_or_insert_default();
+    }
+
+    /// Returns the changes since the last call, each with its resource.
+    pub fn take_changes(&mut self) -> Vec<(String, ListWatchUpdate<Value>)> {
+        let changes = self.changes.as_mut();
+        changes.map(std::mem::take).unwrap_or_default()
     }
 
     /// Pops the next watch event for a resource.

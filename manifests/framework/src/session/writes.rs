@@ -41,7 +41,8 @@ impl DriverSession {
     }
 
     /// Returns the request that leaves the Framework as the next scheduler expects it.
-    pub(crate) fn handover(&self) -> DriverRequest {
+    #[must_use]
+    pub fn handover(&self) -> DriverRequest {
         self.patch_framework(json!({
             "metadata": {"annotations": {WaitReasons::ANNOTATION: null}},
             "spec": {"demand": {"suppressed": false, "choosesAgents": null}},

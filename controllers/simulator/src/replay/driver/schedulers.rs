@@ -1,198 +1,153 @@
-//! Runs external schedulers in a replay, with the driver of `stoa-framework`. Rounds and requests take no time.
+//! Runs the external schedulers of a replay. Requests take no time.
 
 use std::collections::BTreeMap;
 
-use client::{FailureStatus, ListWatchUpdate};
+use client::FailureStatus;
 use controllers::core::ScoreScope;
 use controllers::model::ObjectKey;
-use controllers::txn;
+use manifests::accept::PlacementScores;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::codec;
-use manifests::kinds::Framework;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use stoa_framework::{DriverSession, FrameworkScheduler};
+use stoa_framework::FrameworkScheduler;
 
 use super::ReplayDriver;
+use crate::replay::plan::{ReplayPlan, SchedulerModel};
+use crate::replay::report::SchedulerReport;
+use crate::scheduler::{SchedulerServer, SimulatedScheduler, UnusedOffers, scheduler_lease};
 use crate::server::{key_of, offers};
 
-/// The time between rounds without a change. A real driver has more, but a trace lasts for days.
-const INTERVAL_WITH_OFFERS_MS: u64 = 1_000;
-const INTERVAL_MS: u64 = 10_000;
-
-const WATCHED: [&str; 5] = ["offers", "tasks", "taskgroups", "reservations", "volumes"];
-
-/// Returns the scheduler for the framework of this name, or `None` for the built-in one.
+/// Returns the scheduler for the framework of this name, or `None` for the plan's.
 pub(in crate::replay) type SchedulerFactory<'a> =
     &'a mut dyn FnMut(&str) -> Option<Box<dyn FrameworkScheduler>>;
 
-/// By framework.
 #[derive(Default)]
-pub(super) struct ReplaySchedulers(BTreeMap<ObjectKey, ReplayScheduler>);
-
-struct ReplayScheduler {
-    scheduler: Box<dyn FrameworkScheduler>,
-    session: DriverSession,
-    due_ms: u64,
+pub(super) struct ReplaySchedulers {
+    /// By framework.
+    running: BTreeMap<ObjectKey, SimulatedScheduler>,
+    /// When the scheduler of each framework is killed.
+    deaths: BTreeMap<ObjectKey, u64>,
+    pub(super) reports: Vec<SchedulerReport>,
 }
 
 impl ReplaySchedulers {
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.0.values().map(|it| it.due_ms).min()
+        let rounds = self.running.values().map(SimulatedScheduler::due_ms);
+        rounds.chain(self.deaths.values().copied()).min()
     }
 
-    fn deliver(&mut self, resource: &str, update: &ListWatchUpdate<Value>) {
-        let (ListWatchUpdate::Item(object) | ListWatchUpdate::Deleted(object)) = update else {
-            return;
-        };
-        let namespace = key_of(object).namespace;
-        let framework = if resource == "reservations" {
-            None
-        } else {
-            object["spec"]["framework"].as_str()
-        };
-        for (key, scheduler) in &mut self.0 {
-            if key.namespace == namespace && framework.is_none_or(|name| *name == *key.name) {
-                scheduler.observe(resource, update);
-            }
-        }
+    /// Returns how long the slowest may take to launch a task: the rest of one round, and the next.
+    pub(super) fn delay_ms(&self) -> u64 {
+        let rounds = self.running.values().map(|scheduler| scheduler.round_ms);
+        rounds.max().unwrap_or(0).saturating_mul(2)
     }
-}
-
-impl ReplayScheduler {
-    fn observe(&mut self, resource: &str, update: &ListWatchUpdate<Value>) -> Option<()> {
-        let session = &mut self.session;
-        match resource {
-            "offers" => session.on_offer(&typed(update)?),
-            "tasks" => session.on_task(&typed(update)?, &mut *self.scheduler),
-            "taskgroups" => session.on_group(&typed(update)?),
-            "reservations" => session.on_reservation(&typed(update)?),
-            "volumes" => session.on_volume(&typed(update)?),
-            _ => return None,
-        }
-        self.due_ms = 0;
-        Some(())
-    }
-}
-
-fn typed<K: DeserializeOwned>(update: &ListWatchUpdate<Value>) -> Option<ListWatchUpdate<K>> {
-    update
-        .clone()
-        .try_map(|object| codec::from_value(&object))
-        .ok()
 }
 
 impl ReplayDriver<'_> {
-    pub(super) fn start_schedulers(&mut self, new_scheduler: SchedulerFactory<'_>) {
-        for object in Vec::from_iter(self.server.objects.all("frameworks").cloned()) {
-            let key = key_of(&object);
-            let Some((scheduler, framework)) =
-                new_scheduler(&key.name).zip(codec::from_value::<Framework>(&object).ok())
-            else {
-                continue;
+    pub(super) fn start_schedulers(
+        &mut self,
+        plan: &ReplayPlan,
+        new_scheduler: SchedulerFactory<'_>,
+    ) {
+        for key in Vec::from_iter(self.server.objects.all("frameworks").map(key_of)) {
+            let scheduler = match new_scheduler(&key.name) {
+                Some(own) => SimulatedScheduler::library(&self.server.objects, &key, own),
+                None => self.start_model(plan, &key),
             };
-            self.server
-                .patch(
-                    "frameworks",
-                    &key,
-                    &json!({"spec": {"scheduler": "External"}}),
-                )
-                .ok();
-            let mut one = ReplayScheduler {
-                scheduler,
-                session: DriverSession::new(&framework),
-                due_ms: 0,
+            let spec = match scheduler {
+                Some(scheduler) => {
+                    self.schedulers.running.insert(key.clone(), scheduler);
+                    self.server.objects.record_changes();
+                    json!({ "scheduler": "External" })
+                }
+                None if plan.scheduler(&key).is_some() => {
+                    json!({ "scheduler": "Builtin", "demand": null })
+                }
+                None => continue,
             };
-            for resource in WATCHED {
-                one.observe(resource, &ListWatchUpdate::Synced(String::new()));
-            }
-            self.schedulers.0.insert(key, one);
-            self.server.objects.changes = Some(Vec::new());
-        }
-        for resource in WATCHED {
-            for object in self.server.objects.all(resource) {
-                self.schedulers
-                    .deliver(resource, &ListWatchUpdate::Item(object.clone()));
-            }
+            let patch = json!({ "spec": spec });
+            self.server.patch("frameworks", &key, &patch).ok();
         }
     }
 
-    /// Runs one round that is due, so that each sees what the earlier ones have caused. Returns false if none is.
-    pub(super) fn run_schedulers(&mut self) -> bool {
-        for (resource, update) in self
-            .server
-            .objects
-            .changes
-            .iter_mut()
-            .flat_map(std::mem::take)
-        {
-            self.schedulers.deliver(&resource, &update);
-        }
-        let due = self
-            .schedulers
-            .0
-            .extract_if(.., |_, it| it.due_ms <= self.now_ms)
-            .next();
-        let Some((key, mut one)) = due else {
-            return false;
+    /// Returns the framework's scheduler by the plan, or `None` for the built-in one.
+    fn start_model(&mut self, plan: &ReplayPlan, key: &ObjectKey) -> Option<SimulatedScheduler> {
+        let report = plan.scheduler(key)?;
+        let model = report.model;
+        self.schedulers.reports.push(report);
+
+        let unused_offers = match model {
+            SchedulerModel::Builtin {} => return None,
+            SchedulerModel::Declines {} => UnusedOffers::Decline,
+            SchedulerModel::Holds {} => UnusedOffers::Hold,
+            SchedulerModel::Library {}
+            | SchedulerModel::Slow { .. }
+            | SchedulerModel::Dead { .. } => UnusedOffers::Suppress,
         };
-        let ReplayScheduler {
-            scheduler,
-            session,
-            due_ms,
-        } = &mut one;
-        let now = txn::timestamp(self.now_ms);
-        let scores = session.wants_scores(now).then(|| {
-            self.core
-                .scores(&key, ScoreScope::AllAgents, self.now_ms.into())
-        });
-        for request in session.step(&mut **scheduler, scores.flatten().unwrap_or_default(), now) {
-            let mut next = Some(request);
-            while let Some(request) = next.take() {
-                match self.apply(&key, request.operations.clone()) {
-                    Ok(()) => session.on_applied(&request, now),
-                    Err(failure) => {
-                        next = session.on_rejected(request, &failure, &mut **scheduler, now)
-                    }
-                }
+        let mut scheduler = SimulatedScheduler::best_fit(&self.server.objects, key, unused_offers)?;
+        if let SchedulerModel::Slow { round_time } = model {
+            scheduler.round_ms = round_time.ms();
+        }
+        if let SchedulerModel::Dead { at } = model {
+            let at_ms = self.start_ms.saturating_add(at.ms());
+            self.schedulers.deaths.insert(key.clone(), at_ms);
+        }
+        Some(scheduler)
+    }
+
+    /// Runs one scheduler that is due, so that each sees what the earlier ones have caused. Returns false if none is.
+    pub(super) fn run_schedulers(&mut self) -> bool {
+        let now_ms = self.now_ms;
+        let deaths = &mut self.schedulers.deaths;
+        let killed = deaths.extract_if(.., |_, at_ms| *at_ms <= now_ms).next();
+        if let Some((key, _)) = killed {
+            // Only the last renewal of a Lease has an effect, and a day would have thousands.
+            let lease = scheduler_lease(&key, now_ms, None);
+            self.server.put("leases", lease).ok();
+            self.schedulers.running.remove(&key);
+            return true;
+        }
+
+        let running = &mut self.schedulers.running;
+        for (resource, update) in self.server.objects.take_changes() {
+            for scheduler in running.values_mut() {
+                scheduler.observe(&resource, &update);
             }
         }
-        *due_ms = self.now_ms
-            + if session.has_offers() {
-                INTERVAL_WITH_OFFERS_MS
-            } else {
-                INTERVAL_MS
-            };
-        if !session.is_finished {
-            self.schedulers.0.insert(key, one);
+        let due = running
+            .extract_if(.., |_, scheduler| scheduler.due_ms() <= now_ms)
+            .next();
+        let Some((key, mut scheduler)) = due else {
+            return false;
+        };
+        scheduler.run(self, now_ms);
+        if !scheduler.is_finished() {
+            self.schedulers.running.insert(key, scheduler);
         }
         true
     }
+}
 
-    fn apply(
-        &mut self,
-        framework: &ObjectKey,
-        operations: Vec<TransactionOperation>,
-    ) -> Result<(), FailureStatus> {
-        let mut accepts = Vec::new();
-        let mut others = Vec::new();
-        for mut operation in operations {
-            let key = framework.sibling(&operation.target.name);
+impl SchedulerServer for ReplayDriver<'_> {
+    fn scores(&mut self, framework: &ObjectKey) -> Option<PlacementScores> {
+        self.core
+            .scores(framework, ScoreScope::AllAgents, self.now_ms.into())
+    }
+
+    fn submit(&mut self, mut operations: Vec<TransactionOperation>) -> Result<(), FailureStatus> {
+        for operation in &mut operations {
+            let namespace = operation.target.namespace.as_deref().unwrap_or_default();
+            let key = ObjectKey::new(namespace, &operation.target.name);
             if operation.subresource.as_deref() == Some("accept") {
                 let tasks = operation.body["tasks"].as_array().into_iter().flatten();
-                let new = tasks.filter_map(|it| it["metadata"]["name"].as_str());
-                self.parents.extend(new.map(|name| framework.sibling(name)));
-                accepts.push((key, operation.body));
-                continue;
-            }
-            if operation.verb == TransactionVerb::Create && operation.subresource.is_none() {
+                let new = tasks.filter_map(|task| task["metadata"]["name"].as_str());
+                self.parents.extend(new.map(|name| key.sibling(name)));
+            } else if operation.verb == TransactionVerb::Create && operation.subresource.is_none() {
                 operation.body["metadata"]["namespace"] = Value::from(&*key.namespace);
                 self.parents.insert(key);
             }
-            others.push(operation);
         }
         let reviewer = &mut |review| self.core.review_launch(review, self.now_ms.into());
-        offers::accept_all(&mut self.server, &others, &accepts, reviewer)
+        offers::transact(&mut self.server, operations, reviewer)
     }
 }
 

@@ -20,6 +20,7 @@ use crate::replay::ReplayError;
 use crate::replay::agents::charged_pool;
 use crate::replay::meter::weight;
 use crate::replay::report::ReportSample;
+use crate::server::key_of;
 
 /// How long each run lasts. Preemption acts within seconds.
 const DURATION_MS: u64 = 60_000;
@@ -46,6 +47,8 @@ pub struct AllocatorSnapshot {
     unshared: BTreeSet<String>,
     /// Each object with its resource name. Text takes a tenth of the memory of a `Value`.
     objects: Vec<(&'static str, String)>,
+    /// How the preview differs from the cluster.
+    pub notes: Vec<String>,
 }
 
 /// The effect of a [`WeightChange`].
@@ -149,6 +152,7 @@ impl AllocatorSnapshot {
             now_ms,
             unshared,
             objects: Vec::new(),
+            notes: Vec::new(),
         }
     }
 
@@ -181,6 +185,12 @@ impl AllocatorSnapshot {
             what: format!("the kind {}", object["kind"]),
             why: "the allocator does not read it; leave it out".to_owned(),
         })?;
+        if resource.kind == "Framework" && object["spec"]["scheduler"] == "External" {
+            self.notes.push(format!(
+                "in a preview, the built-in scheduler places the tasks of the external framework {}",
+                key_of(&object)
+            ));
+        }
         let unused: &[_] = match resource.kind.as_str() {
             // Placement would wait for the agent's heartbeat.
             "Agent" => &[("status", "cluster"), ("spec", "group")],

@@ -8,13 +8,14 @@ use manifests::codec;
 use manifests::condition::Condition;
 use manifests::dependency::{After, DependencyState, RequiredEnd, WorkKind};
 use manifests::duration::Span;
-use manifests::kinds::{AgentPhase, TaskGroup, TaskSpec};
+use manifests::kinds::{AgentPhase, Demand, FrameworkSpec, Scheduler, TaskGroup, TaskSpec};
 use manifests::lifecycle::TaskState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::ReplayPlan;
 use super::entry::{NAMESPACE, all_abilities};
+use super::schedulers::FrameworkApi;
 use crate::replay::job::{JobTemplate, ReplayJob};
 
 /// The parts of a manifest of any kind that a simulation keeps.
@@ -110,17 +111,50 @@ impl ReplayPlan {
                     ..status
                 });
             }
-            // External schedulers are not simulated; the built-in scheduler replaces them.
-            "frameworks" => object.remove_spec_fields(&["scheduler", "mesos", "demand"]),
+            "frameworks" => self.import_framework(&mut object),
             "agentgroups" | "resourcepools" | "reservations" | "poddisruptionbudgets" => {}
             _other => return None,
         }
         self.objects.push((&resource.plural, json!(object)));
         Some(())
     }
+
+    /// Records an external framework, and removes the state of its real scheduler.
+    fn import_framework(&mut self, framework: &mut ImportedObject) {
+        let key = framework.key();
+        let Some(fields) = &mut framework.spec else {
+            return;
+        };
+        let spec: FrameworkSpec = codec::from_value(&json!(fields)).unwrap_or_default();
+        match (spec.scheduler, spec.mesos) {
+            (Scheduler::Builtin, _) => self.external.remove(&key),
+            (Scheduler::External, None) => self.external.insert(key, FrameworkApi::Stoa),
+            (Scheduler::External, Some(_)) => self.external.insert(key, FrameworkApi::Mesos),
+        };
+
+        // Without a stream, a Mesos framework would get no offers and be torn down.
+        fields.remove("mesos");
+        if let Some(demand) = spec.demand {
+            let declared = Demand {
+                suppressed: false,
+                chooses_agents: false,
+                suppressed_pools: Vec::new(),
+                requested: None,
+                ..demand
+            };
+            fields.insert("demand".to_owned(), json!(declared));
+        }
+    }
 }
 
 impl ImportedObject {
+    fn key(&self) -> ObjectKey {
+        ObjectKey::new(
+            self.metadata.namespace.as_deref().unwrap_or_default(),
+            self.metadata.name.as_deref().unwrap_or_default(),
+        )
+    }
+
     fn remove_spec_fields(&mut self, fields: &[&str]) {
         if let Some(spec) = &mut self.spec {
             spec.retain(|field, _| !fields.contains(&field.as_str()));
@@ -143,16 +177,14 @@ impl ImportedObject {
 
     fn into_job(mut self) -> ReplayJob {
         self.remove_spec_fields(&["agent", "reservation", "pool", "mesos", "group"]);
+        let key = self.key();
         let metadata = json!(self.metadata);
         let spec = Value::from(self.spec);
         // The server model reports an invalid spec when the task arrives.
         let task: TaskSpec = codec::from_value(&spec).unwrap_or_default();
         ReplayJob {
             at_ms: 0,
-            key: ObjectKey::new(
-                &self.metadata.namespace.unwrap_or_default(),
-                &self.metadata.name.unwrap_or_default(),
-            ),
+            key,
             duration_ms: task.expected_duration.map(Span::ms),
             template: Arc::new(JobTemplate {
                 class: task.framework.into(),

@@ -5,7 +5,7 @@ use stoa_framework::{AcceptRefusal, RefusalCause, Round};
 use super::*;
 use crate::replay::driver::START_MS;
 use crate::replay::tests::{plan, simulation};
-use crate::replay::{ReplayPlan, compare};
+use crate::replay::{ReplayPlan, ReplayReport, compare, run};
 
 struct BestFit;
 
@@ -25,16 +25,21 @@ impl FrameworkScheduler for BestFit {
     }
 }
 
-/// Returns the agent of each task at the end.
-fn placements(mut plan: ReplayPlan, is_external: bool) -> Vec<String> {
+fn replayed(mut plan: ReplayPlan, is_external: bool) -> ReplayDriver<'static> {
     plan.complete().unwrap();
     let mut driver = ReplayDriver::new(START_MS, &|| false);
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object).unwrap();
     }
-    driver.start_schedulers(&mut |_| is_external.then(|| Box::new(BestFit) as _));
+    driver.start_schedulers(&plan, &mut |_| is_external.then(|| Box::new(BestFit) as _));
     driver.run_until_idle().unwrap();
     driver.run_plan(&plan).unwrap();
+    driver
+}
+
+/// Returns the agent of each task at the end.
+fn placements(plan: ReplayPlan, is_external: bool) -> Vec<String> {
+    let driver = replayed(plan, is_external);
     let tasks = driver.core.cache.tasks.iter();
     let mut all = Vec::from_iter(
         tasks.map(|it| format!("{} {}", it.key.name, it.agent.as_deref().unwrap_or("-"))),
@@ -170,4 +175,101 @@ fn an_anti_affinity_keeps_away_a_task_that_was_pending_before_it() {
         1,
         "{placed:?}"
     );
+}
+
+const EXTERNAL: &str = "{apiVersion: stoa.dev/v1, kind: Framework, metadata: {name: f}, \
+    spec: {pool: f, scheduler: External, demand: {suppressed: true}}}\n---\n";
+
+/// A task of `f` arrives at 1m and at 11m.
+fn with_model(model: &str) -> ReplayReport {
+    let text = simulation(&format!(
+        "  agents: [{{name: n, resources: {{cpus: 2}}}}]
+  frameworks: [{model}]
+  tasks: [{{name: t, count: 2, at: 1m, every: 10m, lasts: 1m, spec: {{framework: f, resources: {{cpus: 1}}}}}}]"
+    ));
+    run(plan(&format!("{EXTERNAL}{text}"))).unwrap()
+}
+
+#[test]
+fn an_external_framework_without_a_model_works_and_is_reported() {
+    let report = with_model("");
+    assert_eq!(report.tasks.finished, 2);
+    assert_eq!(
+        report.schedulers[0].to_string(),
+        "framework default/f ran with a working library scheduler; \
+         choose another model in a Simulation's `frameworks`"
+    );
+}
+
+#[test]
+fn a_slow_scheduler_launches_a_round_late() {
+    let report = with_model("{name: f, model: Slow, roundTime: 20s}");
+    assert_eq!(report.tasks.finished, 2);
+    let waits_s = [report.waits.p50, report.waits.longest].map(|wait| wait.as_secs());
+    assert!(waits_s[0] >= 20 && waits_s[1] <= 60, "{waits_s:?}");
+}
+
+#[test]
+fn a_dead_scheduler_launches_nothing_after_its_death() {
+    for (model, finished) in [("Dead", 0), ("Dead, at: 5m", 1), ("Builtin", 2)] {
+        let tasks = with_model(&format!("{{name: f, model: {model}}}")).tasks;
+        assert_eq!((tasks.finished, tasks.waiting), (finished, 2 - finished));
+    }
+}
+
+#[test]
+fn a_holder_and_a_decliner_launch_and_only_the_holder_keeps_the_rest() {
+    for (model, offers) in [("Holds", 1), ("Declines", 0)] {
+        let text = simulation(&format!(
+            "  until: 25s
+  agents: [{{name: n, resources: {{cpus: 2}}}}]
+  frameworks: [{{name: f, model: {model}}}]
+  tasks: [{{name: t, at: 2s, spec: {{framework: f, resources: {{cpus: 1}}}}}}]"
+        ));
+        let driver = replayed(plan(&text), false);
+        assert_eq!(
+            driver
+                .core
+                .cache
+                .tasks
+                .iter()
+                .filter(|task| task.is_active())
+                .count(),
+            1,
+            "{model}"
+        );
+        let open = driver.server.objects.all("offers");
+        assert_eq!(open.count(), offers, "{model}");
+    }
+}
+
+#[test]
+fn a_comparison_gives_an_external_framework_the_builtin_scheduler() {
+    let text = simulation(
+        "  agents: [{name: n, resources: {cpus: 2}}]
+  frameworks: [{name: f, model: Dead}]
+  tasks: [{name: t, lasts: 1m, spec: {framework: f, resources: {cpus: 1}}}]",
+    );
+    let both = compare(plan(&format!("{EXTERNAL}{text}")), |_| Some(BestFit)).unwrap();
+    let finished = [both.builtin, both.external].map(|report| report.tasks.finished);
+    assert_eq!(finished, [1, 1]);
+}
+
+#[test]
+fn an_invalid_model_is_refused() {
+    for (entries, expected) in [
+        ("{name: f, model: Lazy}", "unknown variant `Lazy`"),
+        ("{name: f, model: Holds, at: 1m}", "unknown field `at`"),
+        ("{name: f}", "missing field `model`"),
+        ("{name: F_, model: Holds}", "name: "),
+        (
+            "{name: f, model: Holds}, {name: f, model: Dead}",
+            "has a model already",
+        ),
+    ] {
+        let text = simulation(&format!("  frameworks: [{entries}]"));
+        let document = &manifests::decode::decode(text.as_bytes()).documents[0];
+        let problems = ReplayPlan::default().add(document).expect_err(entries);
+        assert!(problems[0].message.contains(expected), "{problems:?}");
+    }
 }
