@@ -35,6 +35,9 @@ pub(crate) struct Args {
     /// Check instead what a tenant can rely on while another sets its fields to extremes.
     #[arg(long, requires = "promises", conflicts_with_all = ["time", "offers"])]
     tenants: bool,
+    /// Check instead what schedulers can rely on at limits, beside a holder of offers, and after a death.
+    #[arg(long, requires = "promises", conflicts_with_all = ["time", "offers", "tenants"])]
+    schedulers: bool,
     /// Run histories of AgentGroups, with provisioners and faults, instead.
     #[arg(long, conflicts_with_all = ["mutants", "promises"])]
     agent_groups: bool,
@@ -161,6 +164,8 @@ fn check_promises(args: &Args, from: u64, to: u64) -> ExitCode {
         (" --offers", PromiseCase::of_offers)
     } else if args.tenants {
         (" --tenants", PromiseCase::of_tenants)
+    } else if args.schedulers {
+        (" --schedulers", PromiseCase::of_schedulers)
     } else {
         ("", PromiseCase::new)
     };

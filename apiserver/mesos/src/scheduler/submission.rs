@@ -45,7 +45,7 @@ fn target(namespace: &str, plural: &str, name: &str) -> TransactionTarget {
 
 /// What to do after the server has rejected an ACCEPT.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AcceptFailure {
+pub enum AcceptFailure {
     /// A Reservation has changed since it was read.
     Outdated,
     /// A Task has this name. If it has ended, it can be replaced.
@@ -60,14 +60,16 @@ pub(crate) enum AcceptFailure {
 
 /// The writes of Reservations and Volumes, followed by the acceptance.
 #[derive(Debug)]
-pub(crate) struct AcceptSubmission {
+pub struct AcceptSubmission {
+    /// The writes.
     pub writes: Vec<PlannedWrite>,
+    /// The body of the accept.
     pub acceptance: Acceptance,
 }
 
 impl AcceptSubmission {
     /// Returns the transaction that accepts `offer`.
-    pub(crate) fn transaction(&mut self, namespace: &str, offer: &str) -> Transaction {
+    pub fn transaction(&mut self, namespace: &str, offer: &str) -> Transaction {
         let kept = self
             .writes
             .iter()
@@ -89,7 +91,8 @@ impl AcceptSubmission {
     }
 
     /// Interprets a rejection by its reason and by the fields that its causes name.
-    pub(crate) fn classify(&self, failure: &FailureStatus) -> AcceptFailure {
+    #[must_use]
+    pub fn classify(&self, failure: &FailureStatus) -> AcceptFailure {
         let refuse = |names: Vec<&String>| {
             let each = names
                 .into_iter()

@@ -190,6 +190,8 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-controllers",
             "stoa-provisioner",
             "stoa-simulator",
+            "stoa-framework",
+            "stoa-mesos-master",
             "stoa-workloads",
             "stoa-agent",
         ],

@@ -5,8 +5,8 @@
 //!
 //! `pairs.rs` checks each promise for every pair of kinds of workload, on small clusters. The
 //! properties listed here check Tasks and TaskGroups alone, in deep pool trees and against
-//! exhaustive searches. `offers.rs` checks what external schedulers can and cannot do, and `tenants.rs`
-//! what a tenant cannot do to another.
+//! exhaustive searches. `offers.rs` checks what external schedulers can and cannot do, `schedulers.rs`
+//! what they can rely on, and `tenants.rs` what a tenant cannot do to another.
 
 mod cluster;
 mod expected_starts;
@@ -20,6 +20,7 @@ mod pipelines;
 mod placement;
 mod report;
 mod requests;
+mod schedulers;
 mod tenants;
 mod topology;
 mod why;
@@ -32,6 +33,8 @@ pub use expected_starts::check_expected_starts;
 use offers::OFFER_PROMISES;
 use pairs::PairCase;
 pub use report::PromiseReport;
+use schedulers::SCHEDULER_PROMISES;
+pub use schedulers::tasks_beside_their_data;
 use tenants::TENANT_PROMISES;
 
 type PromiseCheck = fn(&mut PromiseCluster, &mut ScenarioRng) -> PromiseResult;
@@ -128,6 +131,16 @@ impl PromiseCase {
             seed,
             pair: None,
             list: Some(&OFFER_PROMISES),
+        }
+    }
+
+    /// Returns the case of a seed among the promises to built-in, library and Mesos schedulers, which take turns.
+    #[must_use]
+    pub fn of_schedulers(seed: u64) -> Self {
+        Self {
+            seed,
+            pair: None,
+            list: Some(&SCHEDULER_PROMISES),
         }
     }
 

@@ -194,6 +194,31 @@ impl ScenarioServer {
         Ok(())
     }
 
+    /// Applies a transaction of an external scheduler.
+    pub(super) fn submit(
+        &mut self,
+        operations: &[TransactionOperation],
+        reviewer: LaunchReviewFn<'_>,
+    ) -> Result<(), FailureStatus> {
+        match self.backend_now() {
+            BackendState::Model(model) => offers::transact(model, operations.to_vec(), reviewer)?,
+            BackendState::Verbs(verbs) => verbs.send_reviewed(operations.to_vec(), reviewer)?,
+        }
+
+        for operation in operations {
+            let key = target_key(operation);
+            self.update_claim(&operation.target.resource, &key);
+            for resource in ["offers", "tasks"] {
+                for entry in operation.body[resource].as_array().into_iter().flatten() {
+                    let names = [entry, &entry["name"], &entry["metadata"]["name"]];
+                    let name = names.into_iter().find_map(Value::as_str);
+                    self.update_claim(resource, &key.sibling(name.unwrap_or_default()));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Applies a transaction of the controllers, and audits the tasks that it writes.
     pub(super) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         let tasks = operations.iter().filter(|it| it.target.resource == "tasks");
@@ -241,14 +266,14 @@ impl ScenarioServer {
         &mut self.backend
     }
 
-    fn objects(&self) -> &WatchedObjects {
+    pub(super) fn objects(&self) -> &WatchedObjects {
         match &self.backend {
             BackendState::Model(model) => &model.objects,
             BackendState::Verbs(verbs) => &verbs.objects,
         }
     }
 
-    fn objects_mut(&mut self) -> &mut WatchedObjects {
+    pub(super) fn objects_mut(&mut self) -> &mut WatchedObjects {
         match &mut self.backend {
             BackendState::Model(model) => &mut model.objects,
             BackendState::Verbs(verbs) => &mut verbs.objects,

@@ -1,7 +1,7 @@
 //! The promises of fair sharing, on random clusters. `stoa-e2e allocation --promises`
 //! runs the full campaign.
 
-use simulation::allocator::promises::{PromiseCase, PromiseReport};
+use simulation::allocator::promises::{PromiseCase, PromiseReport, tasks_beside_their_data};
 
 /// The seeds of the quick tier end here, and those of the system tier start.
 const QUICK_SEEDS: u64 = 20;
@@ -129,4 +129,25 @@ fn promises_hold_beside_an_extreme_tenant() {
     for step in ["it is confirmed", "stopped for", "Failed"] {
         assert!(steps.contains(step), "no seed has the step `{step}`");
     }
+}
+
+/// The quick tier's seeds of the promises to schedulers end here.
+const QUICK_SCHEDULER_SEEDS: u64 = 8;
+
+#[test]
+#[ignore = "system tier: large input"]
+fn promises_to_schedulers_hold_on_more_seeds() {
+    let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    check_cases(
+        PromiseCase::of_schedulers,
+        seeds.unwrap_or(QUICK_SCHEDULER_SEEDS..200),
+    );
+}
+
+#[test]
+#[ignore = "system tier: large input"]
+fn a_locality_scheduler_runs_its_tasks_beside_their_data_beside_a_holder() {
+    let local = tasks_beside_their_data(50, 2_000).unwrap();
+    println!("{local} of 2000 tasks ran beside their data");
+    assert!(local >= 1_900);
 }

@@ -143,7 +143,7 @@ impl VerbServer {
         Ok(self.send_reviewed(operations, &mut |_| LaunchVerdict::Unavailable)?)
     }
 
-    fn send_reviewed(
+    pub(super) fn send_reviewed(
         &mut self,
         operations: Vec<TransactionOperation>,
         reviewer: LaunchReviewFn<'_>,

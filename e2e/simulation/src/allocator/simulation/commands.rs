@@ -1,11 +1,15 @@
 //! Executes scenario commands: object writes, task reports, replies to offers and heartbeats.
 
 use client::FailureStatus;
+use controllers::core::ScoreScope;
 use controllers::event::Event;
 use controllers::model::ObjectKey;
+use manifests::accept::PlacementScores;
+use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde_json::{Value, json};
+use simulator::scheduler::SchedulerServer;
 
 use super::ControllerSimulation;
 use crate::allocator::audit::ResourceClaim;
@@ -162,5 +166,17 @@ impl ControllerSimulation {
             outage: self.outage.take(),
         };
         self.core.handle(Event::Heartbeats(beats), self.now_ms);
+    }
+}
+
+impl SchedulerServer for ControllerSimulation {
+    fn scores(&mut self, framework: &ObjectKey) -> Option<PlacementScores> {
+        self.core
+            .scores(framework, ScoreScope::AllAgents, self.now_ms.into())
+    }
+
+    fn submit(&mut self, operations: Vec<TransactionOperation>) -> Result<(), FailureStatus> {
+        let reviewer = &mut |review| self.core.review_launch(review, self.now_ms.into());
+        self.server.submit(&operations, reviewer)
     }
 }
