@@ -13,7 +13,7 @@ use manifests::wire::AgentInventory;
 use objects::body::{BodyMediaType, RawBody};
 use objects::derived::Derived;
 use objects::managed::field_manager::FieldManager;
-use objects::params::Params;
+use objects::params::{FieldValidation, Params};
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
@@ -47,6 +47,8 @@ pub struct MemoryApiServer {
     pub epoch: u64,
     /// Whether the calls of admission webhooks fail.
     pub are_webhooks_down: bool,
+    /// What a transaction does about unknown fields.
+    pub field_validation: FieldValidation,
     store: MemoryStore,
     pub(crate) rbac: Arc<Derived<RbacIndex>>,
     registry: Arc<Derived<ResourceRegistry>>,
@@ -201,11 +203,10 @@ impl MemoryApiServer {
         bundle: Transaction,
         reviewer: MemoryReviewer<'_>,
     ) -> MemoryWriteResult {
-        let validation = Params::default().field_validation;
         let parsed = transaction::plan(
             bundle,
             &self.registry(),
-            validation,
+            self.field_validation,
             request.user,
             &Authorizer::open(),
         )?;

@@ -147,6 +147,8 @@ pub(crate) enum CliCommand {
     Defrag(defrag::Args),
     /// Simulate scheduling a synthetic workload or a trace on virtual agents, and show wait times
     Simulate(simulate::Args),
+    /// Run a cluster in virtual time for the tests of a Python scheduler, which start this command
+    TestCluster,
     /// List the kinds that the server supports
     ApiResources(resources::Args),
     /// Show the address of the cluster, if it responds

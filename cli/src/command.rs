@@ -98,6 +98,8 @@ pub(crate) mod defrag;
 
 pub(crate) mod simulate;
 
+pub(crate) mod test_cluster;
+
 pub(crate) mod provision;
 
 pub(crate) mod member;

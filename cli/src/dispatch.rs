@@ -14,7 +14,7 @@ use crate::command::{
     create, defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward,
     get, hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
     replace, rerun, resources, rollout, run, runs, scale, secrets, set, simulate, snapshot, taint,
-    token, top, version, wait, why,
+    test_cluster, token, top, version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
 use crate::{agent, config, doctor, help, kubectl, server, up};
@@ -148,6 +148,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Defrag(_)
         | CliCommand::Drain(_)
         | CliCommand::Simulate(_)
+        | CliCommand::TestCluster
         | CliCommand::Uncordon(_)
         | CliCommand::Member(_)
         | CliCommand::ApiResources(_)
@@ -225,6 +226,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Uncordon(args) => Box::pin(cordon::run(args, &outer, false)).await,
         CliCommand::Defrag(args) => Box::pin(defrag::run(args, &outer)).await,
         CliCommand::Simulate(args) => simulate::run(&args),
+        CliCommand::TestCluster => test_cluster::run().await,
         CliCommand::Member(args) => Box::pin(member::run(args, &outer)).await,
         CliCommand::Recovery(args) => Box::pin(recovery::run(args, &outer)).await,
         CliCommand::Snapshot(args) => Box::pin(snapshot::run(args, &outer)).await,
