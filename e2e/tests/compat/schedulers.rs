@@ -2,6 +2,7 @@
 //!
 //! `STOA_TASKS` sets the number of tasks for `locality`, and `STOA_SCHEDULER` another command for it.
 
+mod python;
 mod store;
 
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 const TIMEOUT: Duration = Duration::from_secs(600);
 const PACKAGE: &str = "manifests/framework/python";
 
-pub(crate) fn trials() -> [Trial; 5] {
+pub(crate) fn trials() -> [Trial; 7] {
     let own = Prerequisite::none();
     let pypi = Prerequisite::pypi();
     [
@@ -32,14 +33,24 @@ pub(crate) fn trials() -> [Trial; 5] {
         }),
         pypi.trial("schedulers::the_python_package_passes_its_tests", |bin| {
             let dir = host::repository_root().join(PACKAGE);
-            let args = ["-m", "unittest", "tests/test_rounds.py"];
+            let args = ["-m", "unittest", "discover", "tests"];
             host::run_test(async || {
-                command::run(&bin.join("python"), &args, &[], &dir, "")
+                let stoa = host::stoa_binary()?;
+                command::run(&bin.join("python"), &args, &[("STOA", stoa)], &dir, "")
                     .await?
                     .ok()
                     .map(drop)
             });
         }),
+        pypi.trial("schedulers::the_gang_trainer_resumes", |bin| {
+            host::run_test(async || python::trainer_resumes(&bin.join("python")).await);
+        }),
+        pypi.trial(
+            "schedulers::a_python_scheduler_is_alive_only_in_rounds",
+            |bin| {
+                host::run_test(async || python::is_alive_only_in_rounds(&bin.join("python")).await);
+            },
+        ),
         own.trial("schedulers::the_work_queue_retries_elsewhere", |_| {
             host::run_test(work_queue)
         }),

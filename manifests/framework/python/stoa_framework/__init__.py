@@ -1,14 +1,26 @@
 """Write a scheduler for Stoa: subclass `Scheduler`, and pass it to `Driver.run`.
 
 The package has no placement rules. The allocator says which tasks and gangs can start, where, and at what cost.
-A round only subtracts what it launches from its offers, and the server checks every accept.
+A round only subtracts what it launches from what is free, and the server checks every accept and every choice.
 
 Start reading at `Round` and `TaskUnit`. `stoa_framework.testing` tests a scheduler without a cluster.
 """
 from ._api import ApiError
 from ._driver import Driver, DriverError
 from ._objects import Object
-from ._placement import AgentOffer, TaskUnit
+from ._offer import AgentOffer, Maintenance
+from ._placement import TaskUnit
 from ._round import Refusal, Round, Scheduler
 
-__all__ = ["AgentOffer", "ApiError", "Driver", "DriverError", "Object", "Refusal", "Round", "Scheduler", "TaskUnit"]
+__all__ = [
+    "AgentOffer",
+    "ApiError",
+    "Driver",
+    "DriverError",
+    "Maintenance",
+    "Object",
+    "Refusal",
+    "Round",
+    "Scheduler",
+    "TaskUnit",
+]

@@ -76,7 +76,9 @@ class Api:
                 if version is None:
                     listed = self.request("GET", f"{path}?{urlencode({'fieldSelector': fields})}", timeout=30)
                     version = listed["metadata"]["resourceVersion"]
-                    yield "LIST", listed["items"]
+                    # The items of a built-in kind lack these fields.
+                    implied = {"apiVersion": listed["apiVersion"], "kind": listed["kind"].removesuffix("List")}
+                    yield "LIST", [implied | item for item in listed["items"]]
                 query = urlencode({"fieldSelector": fields, "resourceVersion": version, "timeoutSeconds": WATCH_TIMEOUT})
                 url = f"{path}?{query}&watch=true&allowWatchBookmarks=true"
                 for event in map(json.loads, filter(None, self._lines("GET", url, None, WATCH_TIMEOUT + TIMEOUT))):

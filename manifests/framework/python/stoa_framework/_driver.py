@@ -14,17 +14,18 @@ from typing import Any
 from kubernetes.config.config_exception import ConfigException
 
 from ._api import RETRY_DELAY, Api, ApiError
-from ._lease import SchedulerLease
-from ._objects import API_VERSION, Json, Object
-from ._requests import WAITING, Request, operation, plural
-from ._round import KINDS, LOG, Scheduler
-from ._session import Session
+from ._lease import ReleaseReason, SchedulerLease
+from ._liveness import TimedScheduler, release_reason
+from ._objects import API_VERSION, Json, Object, parse_seconds
+from ._requests import WAITING, Request, operation
+from ._round import LOG, Scheduler
+from ._session import BATCH_DELAY, ROUND_INTERVAL, Session
+from ._watches import GROUPS, Watch, standard_watches
 
 # How long a starting driver tries to reach a server. An election takes two seconds.
 START_TIMEOUT = 10
-# The shortest and the longest time between two rounds.
-BATCH_DELAY = 0.05
-ROUND_INTERVAL = 0.5
+# The servers' default.
+OFFER_TIMEOUT = "30s"
 CONCURRENCY = 8
 TRANSACTIONS = f"/apis/{API_VERSION}/transactions"
 
@@ -49,12 +50,22 @@ class Driver:
         self._namespace = namespace or self._api.namespace
         # After an outage the Lease still names this instance, which then need not wait for its end.
         self._holder = f"{socket.gethostname()}-{uuid.uuid4()}"
+        self._watches = standard_watches()
+
+    def watch(self, api_version: str, plural: str) -> "Driver":
+        """Also watches these objects of the namespace, such as `"v1", "configmaps"`, and returns the driver.
+
+        A change starts a round, which reads them with `Round.objects`.
+        """
+        self._watches[plural] = Watch(api_version, plural)
+        return self
 
     def run(self, scheduler: Scheduler) -> None:
         """Calls the scheduler until it finishes, whenever this instance holds the Lease `scheduler-FRAMEWORK`.
 
         It raises `ApiError` for a missing permission, or if no server responds at the start. It waits out later outages.
-        Any exception releases the Lease. SIGTERM raises `SystemExit(143)`, unless the program handles it.
+        SIGTERM raises `SystemExit(143)`, unless the program handles it. Any exception releases the Lease, and so does a
+        call of the scheduler that lasts longer than the Framework's `offerTimeout`.
         """
         with ExitStack() as cleanup:
             is_main = threading.current_thread() is threading.main_thread()
@@ -63,47 +74,59 @@ class Driver:
                 cleanup.callback(signal.signal, signal.SIGTERM, signal.SIG_DFL)
             framework = self._read_framework(START_TIMEOUT)
             while not self._run_term(framework, scheduler):
-                scheduler.on_warning("cannot renew the Lease; this instance is no longer active")
+                scheduler.on_warning("this instance has lost the Lease, and is no longer active")
                 framework = self._read_framework(math.inf)
 
     def _run_term(self, framework: Object, scheduler: Scheduler) -> bool:
         """Returns whether the scheduler has finished before the Lease was lost."""
         lease = SchedulerLease(self._api, framework, self._holder)
         stop = threading.Event()
+        timed = TimedScheduler(scheduler)
+        reason: ReleaseReason = "Failed"
         try:
             lease.acquire()
             LOG.info("this instance is active")
-            threading.Thread(target=lease.hold, args=[stop], daemon=True).start()
-            session = Session(self._read_framework(math.inf), scheduler)
-            ActiveInstance(self._api, framework, session, lease, stop).serve()
-            return session.is_finished
+            threading.Thread(target=self._hold, args=[framework, lease, timed, stop], daemon=True).start()
+            current = self._read_framework(math.inf)
+            timed.limit = parse_seconds(current.spec.get("offerTimeout", OFFER_TIMEOUT))
+            session = Session(current, timed, list(self._watches))
+            ActiveInstance(self._api, framework, session, lease, stop).serve(self._watches)
+            # Without the Lease, the last round's requests were not sent. That is no fault of the scheduler.
+            reason = "Finished" if session.is_finished and lease.is_held else "Stopped"
+            return reason == "Finished"
+        except BaseException as error:
+            reason = release_reason(error)
+            raise
         finally:
             stop.set()
-            if lease.is_held:
-                # The next scheduler may not use this package, so offers stay on.
-                patch = {"metadata": {"annotations": {WAITING: None}}, "spec": {"demand": {"suppressed": False}}}
-                with suppress(ApiError):
-                    self._api.request("POST", TRANSACTIONS, _transaction([operation("patch", framework, patch)]))
-            lease.release()
+            lease.release(reason, lambda: self._hand_over(framework))
+
+    def _hold(self, framework: Object, lease: SchedulerLease, scheduler: TimedScheduler, stop: threading.Event) -> None:
+        def is_alive() -> bool:
+            if not scheduler.is_hung:
+                return True
+            # The scheduler's own thread cannot report this.
+            LOG.error("a call of the scheduler has outlasted the offerTimeout of %g s; releasing the Lease", scheduler.limit)
+            lease.release("Failed", lambda: self._hand_over(framework))
+            return False
+
+        lease.hold(stop, is_alive)
+
+    def _hand_over(self, framework: Object) -> None:
+        self._api.request("POST", TRANSACTIONS, _transaction([handover(framework)]))
 
     def _read_framework(self, timeout: float) -> Object:
         deadline = monotonic() + timeout
-        subject = f"the Framework {self._namespace}/{self._name}"
         while True:
             try:
-                framework = Object(self._api.request("GET", f"{_collection(self._namespace, 'Framework')}/{self._name}"))
-                break
+                framework = Object(self._api.request("GET", _framework_path(self._namespace, self._name)))
+                return check_framework(framework, self._namespace, self._name)
             except ApiError as error:
                 if error.code == 404:
-                    raise DriverError(f"{subject} does not exist: create it with `scheduler: External`") from None
+                    return check_framework(None, self._namespace, self._name)
                 if not error.is_transient or monotonic() > deadline:
                     raise
             sleep(RETRY_DELAY)
-        if "endedAt" in framework.status:
-            raise DriverError(f"{subject} has ended: delete it and create it again")
-        if framework.spec.get("scheduler") != "External" or "mesos" in framework.spec:
-            raise DriverError(f"{subject} needs `scheduler: External`, and must not be a Mesos framework")
-        return framework
 
 
 class ActiveInstance:
@@ -118,17 +141,16 @@ class ActiveInstance:
         self._stop = stop
         self._events: SimpleQueue[tuple[str, str, Any] | Exception] = SimpleQueue()
 
-    def serve(self) -> None:
-        for kind in KINDS:
-            threading.Thread(target=self._watch, args=[kind], daemon=True).start()
+    def serve(self, watches: dict[str, Watch]) -> None:
+        for key, watch in watches.items():
+            threading.Thread(target=self._watch, args=[key, watch], daemon=True).start()
         senders = ThreadPoolExecutor(CONCURRENCY)
         delay = BATCH_DELAY
         try:
             while self._lease.is_held and not self._session.is_finished:
                 self._observe(delay)
                 started = monotonic()
-                scores = self._read_scores() if self._session.is_current else None
-                requests = self._session.step(scores) if scores else []
+                requests = self._run_round() if self._session.is_current else []
                 # The watches catch up after a long round.
                 delay = max(monotonic() - started, BATCH_DELAY)
                 while requests:
@@ -136,13 +158,18 @@ class ActiveInstance:
         finally:
             senders.shutdown(wait=False, cancel_futures=True)
 
-    def _watch(self, kind: str) -> None:
-        fields = f"spec.framework={self._name}" if kind in ("Offer", "Task") else ""
+    def _watch(self, key: str, watch: Watch) -> None:
+        fields = f"spec.framework={self._name}" if watch.is_by_framework else ""
         try:
-            for event, content in self._api.watch(_collection(self._namespace, kind), fields, self._stop):
-                self._events.put((kind, event, content))
+            for event, content in self._api.watch(watch.path(self._namespace), fields, self._stop):
+                self._events.put((key, event, content))
         except Exception as error:  # noqa: BLE001 (the main thread raises it)
-            self._events.put(error)
+            if key == GROUPS and isinstance(error, ApiError) and error.code == 403:
+                # A role for release 0.4.0 need not include them.
+                LOG.warning("`round.groups` stays empty: %s", error)
+                self._events.put((key, "LIST", []))
+            else:
+                self._events.put(error)
 
     def _observe(self, delay: float) -> None:
         """Applies changes until `delay` after the first one, or until a round is due anyway."""
@@ -155,17 +182,16 @@ class ActiveInstance:
                 self._session.observe(*event)
                 due = min(due, monotonic() + delay)
 
-    def _read_scores(self) -> Json | None:
-        if not self._session.has_pending:
-            return {"units": []}
+    def _run_round(self) -> list[Request]:
+        if not self._session.wants_scores:
+            return self._session.step(None)
         try:
-            return self._api.request("GET", f"{_collection(self._namespace, 'Framework')}/{self._name}/scores")
+            scores = self._api.request("GET", f"{_framework_path(self._namespace, self._name)}/scores?agents=all")
         except ApiError as error:
             if error.code == 403:
                 raise
-            hint = "; the servers must be newer than release 0.3.0" if error.code == 404 else ""
-            self._session.warn(f"no round runs until the allocator responds: {error}{hint}")
-            return None
+            return self._session.step_without_allocator(error)
+        return self._session.step(scores)
 
     def _send(self, senders: ThreadPoolExecutor, requests: list[Request]) -> list[Request]:
         """Returns the requests to send next."""
@@ -190,8 +216,26 @@ class ActiveInstance:
         return None
 
 
-def _collection(namespace: str, kind: str) -> str:
-    return f"/apis/{API_VERSION}/namespaces/{namespace}/{plural(kind)}"
+def check_framework(framework: Object | None, namespace: str, name: str) -> Object:
+    """Returns the Framework, if a scheduler can run for it."""
+    subject = f"the Framework {namespace}/{name}"
+    if framework is None:
+        raise DriverError(f"{subject} does not exist: create it with `scheduler: External`") from None
+    if "endedAt" in framework.status:
+        raise DriverError(f"{subject} has ended: delete it and create it again")
+    if framework.spec.get("scheduler") != "External" or "mesos" in framework.spec:
+        raise DriverError(f"{subject} needs `scheduler: External`, and must not be a Mesos framework")
+    return framework
+
+
+def handover(framework: Object) -> Json:
+    """Returns an instance's last write. The next scheduler may not use this package, so offers stay on."""
+    demand = {"suppressed": False, "choosesAgents": None}
+    return operation("patch", framework, {"metadata": {"annotations": {WAITING: None}}, "spec": {"demand": demand}})
+
+
+def _framework_path(namespace: str, name: str) -> str:
+    return f"{Watch(API_VERSION, 'frameworks').path(namespace)}/{name}"
 
 
 def _transaction(operations: list[Json]) -> Json:

@@ -3,10 +3,12 @@
 Clocks are never compared: a standby takes over when it has seen no change for `DURATION`, and the holder has given
 up before that.
 """
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timezone
-from threading import Event, Lock
+from threading import Event, RLock
 from time import monotonic, sleep
+from typing import Literal
 
 from ._api import RETRY_DELAY, Api, ApiError
 from ._objects import Json, Object
@@ -17,6 +19,10 @@ DURATION = 15
 RENEW_DEADLINE = 10
 RENEW_PERIOD = 2
 
+# The annotation with the reason and the `renewTime` of a release.
+RELEASED = "stoa.dev/released"
+ReleaseReason = Literal["Finished", "Stopped", "Failed"]
+
 
 class SchedulerLease:
     def __init__(self, api: Api, framework: Object, holder: str) -> None:
@@ -26,12 +32,13 @@ class SchedulerLease:
         self._metadata = {"name": f"scheduler-{framework.name}", "ownerReferences": [owner_reference(framework)]}
         self._holder = holder
         self._held_until = 0.0
+        self._is_released = False
         # A release must not conflict with a renewal.
-        self._writing = Lock()
+        self._writing = RLock()
 
     @property
     def is_held(self) -> bool:
-        return monotonic() < self._held_until
+        return not self._is_released and monotonic() < self._held_until
 
     def acquire(self) -> None:
         """Waits until this instance holds the Lease."""
@@ -43,27 +50,38 @@ class SchedulerLease:
                 if lease != seen:
                     seen, seen_at = lease, monotonic()
                 if _holder(lease) in ("", self._holder) or monotonic() - seen_at >= DURATION:
-                    return self._write(lease, self._holder)
+                    return self._write(lease, None)
             except ApiError as error:
                 if not error.is_transient and error.code != 409:
                     raise
             sleep(RETRY_DELAY)
 
-    def hold(self, stop: Event) -> None:
-        """Renews the Lease until it is lost."""
+    def hold(self, stop: Event, is_alive: Callable[[], bool]) -> None:
+        """Renews the Lease until it is lost, or the scheduler is no longer alive."""
         delay: float = RENEW_PERIOD
-        while not stop.wait(delay) and self.is_held:
-            delay = RENEW_PERIOD if self._write_if_held(self._holder) else RETRY_DELAY
+        while not stop.wait(delay) and self.is_held and is_alive():
+            delay = RENEW_PERIOD if self._write_if_held(None) else RETRY_DELAY
 
-    def release(self) -> None:
-        """Lets another instance take over at once. After a failure, that waits for the Lease's end."""
-        self._write_if_held(None)
+    def release(self, reason: ReleaseReason, hand_over: Callable[[], None]) -> None:
+        """Lets another instance take over at once. After a failure, that waits for the Lease's end.
 
-    def _write_if_held(self, holder: str | None) -> bool:
+        `hand_over` makes this instance's last writes, if it still holds the Lease. Only the first call has an effect.
+        """
+        with self._writing:
+            if self._is_released:
+                return
+            was_held = self.is_held
+            self._is_released = True
+            if was_held:
+                with suppress(ApiError):
+                    hand_over()
+            self._write_if_held(reason)
+
+    def _write_if_held(self, release: ReleaseReason | None) -> bool:
         with self._writing, suppress(ApiError):
             lease = self._read()
-            if _holder(lease) == self._holder:
-                self._write(lease, holder)
+            if _holder(lease) == self._holder and (release or not self._is_released):
+                self._write(lease, release)
                 return True
             self._held_until = 0
         return False
@@ -76,15 +94,19 @@ class SchedulerLease:
                 raise
             return {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": self._metadata}
 
-    def _write(self, lease: Json, holder: str | None) -> None:
+    def _write(self, lease: Json, release: ReleaseReason | None) -> None:
         sent_at = monotonic()
         now = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-        body = lease | {"spec": {"holderIdentity": holder, "leaseDurationSeconds": DURATION, "renewTime": now}}
+        annotations = {key: value for key, value in Object(lease).annotations.items() if key != RELEASED}
+        if release:
+            annotations[RELEASED] = f"{release} {now}"
+        spec = {"holderIdentity": None if release else self._holder, "leaseDurationSeconds": DURATION, "renewTime": now}
+        body = lease | {"metadata": lease["metadata"] | {"annotations": annotations}, "spec": spec}
         if "uid" in lease["metadata"]:
             self._api.request("PUT", self._path, body)
         else:
             self._api.request("POST", self._collection, body)
-        self._held_until = sent_at + RENEW_DEADLINE if holder else 0
+        self._held_until = 0 if release else sent_at + RENEW_DEADLINE
 
 
 def _holder(lease: Json) -> str:

@@ -1,7 +1,8 @@
 """API objects and their resources."""
+import re
 from dataclasses import dataclass
 from decimal import Decimal
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any
 
 from kubernetes.utils.quantity import parse_quantity
@@ -11,6 +12,7 @@ Resources = dict[str, Decimal]
 
 API_VERSION = "stoa.dev/v1"
 ALIASES = {"cpu": "cpus", "memory": "mem", "ephemeral-storage": "disk", "nvidia.com/gpu": "gpus", "amd.com/gpu": "gpus"}
+UNIT_SECONDS = {"w": 604_800, "d": 86_400, "h": 3_600, "m": 60, "s": 1, "ms": 0.001}
 
 
 @dataclass(frozen=True)
@@ -31,6 +33,10 @@ class Object:
     @property
     def name(self) -> str:
         return str(self.metadata["name"])
+
+    @property
+    def annotations(self) -> dict[str, str]:
+        return self.metadata.get("annotations") or {}
 
     @property
     def labels(self) -> dict[str, str]:
@@ -56,12 +62,34 @@ class Object:
     @cached_property
     def resources(self) -> Resources:
         """The amounts of `cpus`, `mem` and the others, without ports."""
-        amounts = {"disk": self.spec["size"]} if self.kind == "Volume" else self.spec.get("resources", {})
-        return {ALIASES.get(name, name): parse_quantity(str(it)) for name, it in amounts.items() if name != "ports"}
+        return parse_resources({"disk": self.spec["size"]} if self.kind == "Volume" else self.spec.get("resources", {}))
 
     def with_defaults(self, spec: Json) -> "Object":
         """Returns a copy that also has these fields, unless it sets them."""
         return Object(self.manifest | {"spec": spec | self.spec})
+
+
+def plural(kind: str) -> str:
+    """Returns the name of the resource, by the rule that all built-in kinds follow."""
+    name = kind.lower()
+    if name.endswith("ss"):
+        return f"{name}es"
+    return re.sub(r"(?<![aeiou])y$", "ie", name).removesuffix("s") + "s"
+
+
+def parse_resources(amounts: Json) -> Resources:
+    return {ALIASES.get(name, name): _quantity(str(amount)) for name, amount in amounts.items() if name != "ports"}
+
+
+@lru_cache(maxsize=4096)
+def _quantity(text: str) -> Decimal:
+    return Decimal(parse_quantity(text))
+
+
+def parse_seconds(span: str | float) -> float:
+    """Parses a duration of a manifest, such as `1h30m` or a number of seconds."""
+    parts = re.findall(r"([0-9.]+)(ms|[wdhms]|$)", str(span))
+    return float(sum(float(number) * UNIT_SECONDS[unit or "s"] for number, unit in parts))
 
 
 def total(*parts: Resources) -> Resources:
@@ -76,3 +104,15 @@ def share(part: Resources, whole: Resources) -> float:
     """Returns the dominant share, which is above 1 if `whole` does not contain `part`."""
     shares = (float(amount / whole[name]) if whole.get(name) else 2 for name, amount in part.items() if amount)
     return max(shares, default=0)
+
+
+def common(one: Resources, other: Resources) -> Resources:
+    return {name: min(amount, other[name]) for name, amount in one.items() if amount and other.get(name)}
+
+
+def without(whole: Resources, part: Resources) -> Resources:
+    return {name: amount - part.get(name, 0) for name, amount in whole.items()}
+
+
+def contains(whole: Resources, part: Resources) -> bool:
+    return all(amount <= whole.get(name, 0) for name, amount in part.items() if amount)

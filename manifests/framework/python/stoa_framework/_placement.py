@@ -1,98 +1,15 @@
-"""Offers, and the search for the best ones with the allocator's scores."""
-from collections import defaultdict
-from collections.abc import Callable, Sequence
+"""Units, and the search for their best offers with the allocator's scores."""
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from decimal import Decimal
-from typing import NamedTuple
 
-from ._objects import Json, Object, Resources, share, total
+from ._gang import GangSearch
+from ._objects import Json, Object, Resources, common, contains, total, without
+from ._offer import AgentOffer, Launch, OfferList, Score, TaskNeeds, no_preference
+from ._scores import RoundScores
+from ._sources import ReservationAccess
 
 # An offer takes no further unit once it has this many tasks, so that its accept fits in a transaction.
 TASKS_MAX = 256
-
-Score = Callable[[Object, "AgentOffer"], float | None]
-
-
-class RoundScores:
-    """The response of `frameworks/NAME/scores`, as the launches of one round change it."""
-
-    def __init__(self, response: Json) -> None:
-        self.units: list[list[str]] = [[task["name"] for task in unit] for unit in response["units"]]
-        scored = (task for unit in response["units"] for task in unit if "class" in task)
-        self._by_task: dict[str, Json] = {task["name"]: response["classes"][task["class"]] for task in scored}
-        self._counters: dict[int, list[float]] = defaultdict(list)
-
-    def get(self, task: Object, agent: str) -> Json | None:
-        """Returns None if the task is refused there, and an empty score if the task has none."""
-        score: Json | None = self._by_task[task.name].get(agent) if task.name in self._by_task else {}
-        steps = (score or {}).get("steps", [])
-        return None if any(step.get("exclusive") and self._counters[step["counter"]] for step in steps) else score
-
-    def cost(self, score: Json) -> float:
-        return float(score["cost"]) + sum(sum(self._counters[step["counter"]]) for step in score.get("steps", []))
-
-    def count(self, score: Json) -> None:
-        for step in score.get("steps", []):
-            self._counters[step["counter"]].append(step["cost"])
-
-    def uncount(self, score: Json) -> None:
-        for step in score.get("steps", []):
-            self._counters[step["counter"]].pop()
-
-
-class AgentOffer:
-    """The outstanding offers of one agent and pool, as one. Tasks take the reserved resources first.
-
-    `agent` is its name, `attributes` has its attributes and labels, and `free` is what the launches so far leave.
-    """
-
-    def __init__(self, offers: Sequence[Object], scores: RoundScores, refused: set[str]) -> None:
-        spec = offers[0].spec
-        self.offers = offers
-        self.agent: str = spec["agent"]
-        self.attributes: dict[str, str] = spec.get("labels", {}) | spec.get("attributes", {})
-        self.free = total(*(it.resources for it in offers))
-        self._reserved = total(*(it.resources for it in offers if "reservation" in it.spec))
-        self._scores = scores
-        self._refused = refused
-        self._launches: list[Launch] = []
-        self._declined_for: float | None = None
-
-    @property
-    def launched(self) -> list[Object]:
-        """The tasks that this round has launched with the offer."""
-        return [it.task for it in self._launches]
-
-    def accept(self, unit: "TaskUnit") -> bool:
-        """Launches all tasks of the unit on this agent, if they fit."""
-        return unit.best_fit([self])
-
-    def decline(self, seconds: float = 1) -> None:
-        """Returns the free resources at once. Otherwise they are declined after two seconds."""
-        self._declined_for = seconds
-
-    def _push(self, launch: "Launch") -> None:
-        self.free = _without(self.free, launch.needed)
-        self._reserved = _without(self._reserved, launch.reserved)
-        self._scores.count(launch.score)
-        self._launches.append(launch)
-
-    def _pop(self) -> None:
-        launch = self._launches.pop()
-        self.free = total(self.free, launch.needed)
-        self._reserved = total(self._reserved, launch.reserved)
-        self._scores.uncount(launch.score)
-
-
-class Launch(NamedTuple):
-    unit: "TaskUnit"
-    task: Object
-    offer: AgentOffer
-    needed: Resources
-    reserved: Resources
-    score: Json
-    # The scheduler's score, the source of the resources and the built-in score. The highest is the best.
-    rank: tuple[float, ...]
 
 
 @dataclass(eq=False)
@@ -103,6 +20,8 @@ class TaskUnit:
     is_launched: bool = False
     _created: list[Object] = field(default_factory=list)
     _deleted: list[Object] = field(default_factory=list)
+    # Those of the round in which the unit is pending.
+    _scores: RoundScores | None = None
 
     @classmethod
     def new(cls, name: str, spec: Json, labels: dict[str, str] | None = None) -> "TaskUnit":
@@ -118,90 +37,108 @@ class TaskUnit:
     def resources(self) -> Resources:
         return total(*(task.resources for task in self.tasks))
 
+    def choice(self) -> str | None:
+        """Returns the agent for which the first task waits, if an earlier round has chosen one."""
+        agent: str | None = self.tasks[0].status.get("choice", {}).get("agent")
+        return agent
+
     def create(self, new: Object) -> None:
-        """Creates an object if and only if the unit is launched. A Reservation or Volume is on the first task's agent."""
-        self._created.append(new)
+        """Creates an object if and only if the unit is launched. A Reservation or Volume is on the first task's agent.
+
+        A Reservation is kept for that task while it waits to restart. Set `spec.task` to keep others out at all times.
+        """
+        self._created.append(self._with_owner(new) if new.kind == "Reservation" else new)
 
     def delete(self, old: Object) -> None:
         """Deletes an object if and only if the unit is launched."""
         self._deleted.append(old)
 
-    def best_fit(self, offers: Sequence[AgentOffer], score: Score = lambda task, offer: 0) -> bool:
+    def best_fit(self, offers: Sequence[AgentOffer], score: Score = no_preference) -> bool:
         """Launches each task on the offer with the highest score, or returns False and changes nothing.
 
         The built-in score breaks ties, and None excludes an offer. `score` sees only offers that fit.
         """
         if self.is_launched:
             return False
-        offers = [it for it in offers if it._declined_for is None and len(it._launches) < TASKS_MAX]
-        choices = [self._choices(task, offers, score) for task in self.tasks]
-        if not all(choices):
-            return False
-        plan = [max(choices[0], key=lambda it: it.rank)] if len(choices) == 1 else self._plan_gang(choices, score)
+        scores = offers.scores if isinstance(offers, OfferList) else offers[0]._scores if offers else self._scores
+        if scores and self._creates_objects:
+            scores.needs_offers = True
+
+        offers = [offer for offer in offers if offer._declined_for is None and len(offer._launches) < TASKS_MAX]
+        if len(self.tasks) == 1:
+            plan = self._candidates(self.tasks[0], offers, score, only_best=True)
+        else:
+            plan = GangSearch(self, offers, score).plan()
+        # The allocator places a gang only as a whole.
+        if any(launch.fit.is_choice for launch in plan):
+            plan = [launch._replace(fit=launch.fit._replace(is_choice=True)) for launch in plan]
         for launch in plan:
             launch.offer._push(launch)
         self.is_launched = bool(plan)
         return self.is_launched
 
-    def _plan_gang(self, choices: list[list[Launch]], score: Score) -> list[Launch]:
-        # Tasks with the fewest choices go first, and then the largest, so that others do not take their place.
-        whole = self.resources
-        members = []
-        for own in sorted(choices, key=lambda own: (len(own), -share(own[0].needed, whole))):
-            by_domain: dict[str, list[AgentOffer]] = {}
-            for it in own:
-                by_domain.setdefault(it.score.get("domain", ""), []).append(it.offer)
-            members.append((own[0].task, by_domain))
+    @property
+    def _creates_objects(self) -> bool:
+        """Whether its launch writes other objects, which only an accept can do."""
+        return bool(self._created or self._deleted) or "uid" not in self.tasks[0].metadata
 
-        def plan(domain: str, key: Callable[[Launch], tuple[float, ...]]) -> list[Launch]:
-            launches: list[Launch] = []
-            for task, offers in members:
-                fitting = self._choices(task, offers.get(domain) or offers.get("", []), score)
-                if not fitting:
-                    break
-                launches.append(max(fitting, key=key))
-                launches[-1].offer._push(launches[-1])
-            for launch in reversed(launches):
-                launch.offer._pop()
-            return launches if len(launches) == len(members) else []
+    def _with_owner(self, reservation: Object) -> Object:
+        """Schedulers of release 0.4.0 may run further tasks in the reservation, so it is lent while its task runs."""
+        # A spec that lends may be a copy of an earlier launch's.
+        if reservation.spec.get("task") and not reservation.spec.get("lend"):
+            return reservation
+        spec = {name: value for name, value in reservation.spec.items() if name not in ("task", "lend")}
+        # The other members of a gang wait whenever the first one does, and could not start again without it.
+        reserved = {name: amount for name, amount in reservation.resources.items() if name != "disk"}
+        if len(self.tasks) == 1 or contains(self.tasks[0].resources, reserved):
+            spec |= {"task": self.name, "lend": True}
+        return Object(reservation.manifest | {"spec": spec})
 
-        # If the scores leave no offer for the last tasks, the tightest offers may.
-        plans = (
-            plan(domain, lambda it: it.rank) or plan(domain, lambda it: (share(it.needed, it.offer.free),))
-            for domain in sorted({domain for _, offers in members for domain in offers})
-        )
-        return max(plans, key=lambda launches: [sum(column) for column in zip(*(it.rank for it in launches))])
-
-    def _choices(self, task: Object, offers: Sequence[AgentOffer], score: Score) -> list[Launch]:
-        created = self._created if task is self.tasks[0] else []
-        needed = _with_objects(task, created) if created else task.resources
-        reserves = any(it.kind == "Reservation" for it in created)
+    def _candidates(self, task: Object, offers: Sequence[AgentOffer], score: Score, only_best: bool = False) -> list[Launch]:
+        """Returns the possible launches of a task. This loop is most of a round's work."""
+        if not offers:
+            return []
+        scores = offers[0]._scores
+        by_agent = scores.by_agent(task)
+        needs = self._needs(task, scores)
+        key = needs.key
+        name = task.name
         # The launch itself may create the Volume.
-        passable = (None, "VolumeUnavailable") if created else (None,)
-        found = []
+        passable = "VolumeUnavailable" if self._created and task is self.tasks[0] else None
+        found: list[Launch] = []
         for offer in offers:
-            taken = share(needed, _without(offer.free, offer._reserved) if reserves else offer.free)
-            builtin = offer._scores.get(task, offer.agent) if taken <= 1 and task.name not in offer._refused else None
-            if builtin is None or builtin.get("refusal", {}).get("cause") not in passable:
+            builtin: Json | None = {} if by_agent is None else by_agent.get(offer.agent)
+            if builtin is None or name in offer._refused:
                 continue
-            if (own := score(task, offer)) is not None:
-                reserved = {} if reserves else common(needed, offer._reserved)
-                source = bool(reserved) - offer.offers[0].spec.get("revocable", False)
-                rank = (own, source, -(offer._scores.cost(builtin) if builtin else taken))
-                found.append(Launch(self, task, offer, needed, reserved, builtin, rank))
+            if "refusal" in builtin and builtin["refusal"]["cause"] != passable:
+                continue
+            fit = offer._fit(needs, key)
+            if fit is None or (cost := fit.share if by_agent is None else scores.cost(builtin)) is None:
+                continue
+            if (own := score(task, offer)) is None:
+                continue
+            rank = (own, fit.preference, -cost)
+            if not only_best:
+                found.append(Launch(self, task, offer, fit, builtin, rank))
+            elif not found or rank > found[0].rank:
+                found = [Launch(self, task, offer, fit, builtin, rank)]
         return found
 
+    def _needs(self, task: Object, scores: RoundScores) -> TaskNeeds:
+        may_choose = scores.may_choose(task) and not self._creates_objects
+        return TaskNeeds(
+            resources=self._needed(task),
+            access=ReservationAccess.of(task, scores.namespace),
+            reserves=task is self.tasks[0] and any(new.kind == "Reservation" for new in self._created),
+            # The allocator would check an accept against the task's earlier choice.
+            may_accept=not (may_choose and self.choice()),
+            may_choose=may_choose,
+        )
 
-def common(one: Resources, other: Resources) -> Resources:
-    return {name: min(amount, other[name]) for name, amount in one.items() if amount and other.get(name)}
-
-
-def _without(whole: Resources, part: Resources) -> Resources:
-    return {name: amount - part.get(name, Decimal()) for name, amount in whole.items()}
-
-
-def _with_objects(task: Object, created: list[Object]) -> Resources:
-    """Returns what a launch takes from its offer. The task and the volumes lie within the reservations."""
-    used = total(task.resources, *(it.resources for it in created if it.kind == "Volume"))
-    reserved = total(*(it.resources for it in created if it.kind == "Reservation"))
-    return _without(total(used, reserved), common(used, reserved))
+    def _needed(self, task: Object) -> Resources:
+        """Returns what a launch takes from its offer. The task and the volumes lie within the reservations."""
+        if not self._created or task is not self.tasks[0]:
+            return task.resources
+        used = total(task.resources, *(new.resources for new in self._created if new.kind == "Volume"))
+        reserved = total(*(new.resources for new in self._created if new.kind == "Reservation"))
+        return without(total(used, reserved), common(used, reserved))

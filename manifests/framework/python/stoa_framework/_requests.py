@@ -1,10 +1,13 @@
 """The transactions that carry a scheduler's decisions."""
 from dataclasses import dataclass, field
 
-from ._objects import API_VERSION, Json, Object
-from ._placement import AgentOffer, Launch, common
+from ._objects import API_VERSION, Json, Object, common, plural
+from ._offer import AgentOffer, Launch
+from ._round import PREEMPTION_COST
 
 WAITING = "stoa.dev/waiting"
+# The longest wait for the watch to show a write.
+WATCH_TIMEOUT = 5
 
 
 @dataclass
@@ -15,13 +18,13 @@ class Request:
     launches: list[list[Launch]] = field(default_factory=list)
     is_retry: bool = False
 
+    @property
+    def is_choice(self) -> bool:
+        return bool(self.operations[0]["subresource"] == "choice")
+
 
 def owner_reference(owner: Object) -> Json:
     return {"apiVersion": API_VERSION, "kind": owner.kind, "name": owner.name, "uid": owner.metadata["uid"]}
-
-
-def plural(kind: str) -> str:
-    return f"{kind.lower()}s"
 
 
 def operation(verb: str, target: Object, body: Json, subresource: str | None = None) -> Json:
@@ -37,12 +40,21 @@ def creation(framework: Object, new: Object) -> Json:
     metadata = new.metadata | {"namespace": framework.metadata["namespace"]}
     if new.kind != "Volume":
         new = new.with_defaults({"framework": framework.name})
-    if new.kind != "Task":
+    if new.kind in ("Volume", "Reservation"):
         new = new.with_defaults({"pool": framework.spec["pool"]})
     if new.kind == "Reservation":
         metadata.setdefault("ownerReferences", [owner_reference(framework)])
     manifest = new.manifest | {"metadata": metadata}
     return operation("create", Object(manifest), manifest)
+
+
+def preemption_cost(task: Object, cost: int) -> Json:
+    annotations = {PREEMPTION_COST: str(cost)}
+    if "pod" not in task.spec:
+        return operation("patch", task, {"metadata": {"uid": task.metadata["uid"], "annotations": annotations}})
+    # The server derives the Task from its Pod.
+    patch = {"metadata": {"uid": task.spec["pod"]["uid"], "annotations": annotations}}
+    return operation("patch", task, patch) | {"apiVersion": "v1", "resource": "pods"}
 
 
 def refuse_seconds(offer: AgentOffer) -> Json:
@@ -86,7 +98,7 @@ def _changes(framework: Object, launch: Launch, body: Json) -> list[Json]:
                 source = {"reservation": key}
         if new.kind == "Volume":
             new = new.with_defaults(pool | agent | source)
-        if new.kind != "Task":
+        if new.kind in ("Volume", "Reservation"):
             body["conversions"].append({"kind": new.kind, "name": new.name})
         operations.append(creation(framework, new))
     return operations

@@ -3,30 +3,34 @@ import json
 import re
 import time
 from collections import Counter
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from ._api import ApiError
-from ._objects import Json, Object
-from ._placement import Launch
+from ._choices import ChoiceTracker
+from ._demand import OfferDemand, RoundDemand
+from ._objects import Json, Object, plural
+from ._offer import AgentOffer, Launch
 from ._requests import (
     WAITING,
+    WATCH_TIMEOUT,
     Request,
     accept,
     creation,
     deletion,
     operation,
-    plural,
+    preemption_cost,
     refuse_seconds,
 )
 from ._round import KINDS, Cache, Refusal, Round, Scheduler
+from ._scores import QueueWindow, RoundScores
 
-# How long unused offers are kept, so that those of several agents can start a gang.
-HOLD = 2
+# The shortest and the longest time between two rounds.
+BATCH_DELAY = 0.05
+ROUND_INTERVAL = 0.5
 # How long a refused task does not fit that agent. Any task's end changes `maxRunning`.
 REFUSAL_MEMORY = 10
 CAP_MEMORY = 1
-# The longest wait for the watch to show a write.
-WATCH_TIMEOUT = 5
 WARNING_INTERVAL = 60
 WAITS_INTERVAL = 2
 WAITS_BYTES_MAX = 64 << 10
@@ -34,28 +38,40 @@ REASON_CHARS_MAX = 256
 
 
 class Session:
-    def __init__(self, framework: Object, scheduler: Scheduler) -> None:
+    """`further` has the cache's keys beside `KINDS`. `clock` measures intervals, and `wall_clock` gives `Round.now`."""
+
+    def __init__(
+        self,
+        framework: Object,
+        scheduler: Scheduler,
+        further: Sequence[str] = (),
+        clock: Callable[[], float] = time.monotonic,
+        wall_clock: Callable[[], float] = time.time,
+    ) -> None:
         self.is_finished = False
         self._framework = framework
         self._scheduler = scheduler
+        self._watched = {*KINDS, *further}
+        self._clock = clock
+        self._wall_clock = wall_clock
         self._cache: Cache = {}
         # The written objects that the cache does not show yet, each with its progress before, if it existed.
         self._unobserved: dict[tuple[str, str], object] = {}
         self._written_at = 0.0
         # By agent and task, or by /RESOURCE and name.
         self._refused_until: dict[tuple[str, str], float] = {}
-        self._held_since: float | None = None
-        self._wanted: set[str] = set()
-        self._needs_revive = True
-        self._revived: int = framework.spec.get("demand", {}).get("revived", 0)
-        self._waits: str | None = framework.metadata.get("annotations", {}).get(WAITING)
+        self._demand = OfferDemand(framework)
+        self._choices = ChoiceTracker()
+        self._window = QueueWindow()
+        self._waits: str | None = framework.annotations.get(WAITING)
         self._waits_due = 0.0
         self._warned_until: dict[str, float] = {}
         self._round_time = 0.0
 
     def observe(self, kind: str, event: str, content: Any) -> None:
         known = self._cache.setdefault(kind, {})
-        objects = [Object(it | {"kind": kind}) for it in (content if event == "LIST" else [content])]
+        implied = {} if kind.islower() else {"kind": kind}
+        objects = [Object(it | implied) for it in (content if event == "LIST" else [content])]
         changes: dict[str, Object | None] = dict.fromkeys(known if event == "LIST" else [])
         for it in objects:
             has_ended = event == "DELETED" or (kind == "Offer" and it.status.get("phase", "Open") != "Open")
@@ -74,37 +90,78 @@ class Session:
     @property
     def is_current(self) -> bool:
         """Whether the cache shows the earlier rounds' writes."""
-        has_observed = not self._unobserved or time.monotonic() - self._written_at >= WATCH_TIMEOUT
-        return len(self._cache) == len(KINDS) and has_observed
+        now = self._clock()
+        if self._watched != self._cache.keys():
+            return False
+        has_observed = not self._unobserved or now - self._written_at >= WATCH_TIMEOUT
+        return has_observed and self._choices.are_observed(self._cache["Task"], now)
 
     @property
-    def has_pending(self) -> bool:
+    def wants_scores(self) -> bool:
+        """They also have the load of the offers' agents, and show whether the server takes choices."""
+        return self._demand.server_takes_choices is None or bool(self._cache["Offer"]) or self._has_pending
+
+    @property
+    def _has_pending(self) -> bool:
         return any(task.state == "Pending" for task in self._cache["Task"].values())
 
-    def step(self, scores: Json) -> list[Request]:
-        now = time.monotonic()
+    def step(self, response: Json | None) -> list[Request]:
+        """Runs a round with these scores. They are None if it does not want any."""
+        now = self._clock()
+        scores = RoundScores(response or {"units": []}, self._framework.metadata["namespace"])
+        if self._choices.is_binding(self._cache["Task"], scores, now):
+            return []
         self._unobserved.clear()
+        if response is not None:
+            self._demand.set_server_takes_choices(scores.capacity is not None)
+        self._window.apply(scores)
+        for task, agent, refusal in self._choices.take_overdue(self._cache["Task"], now):
+            self._refused_until[agent, task] = now + REFUSAL_MEMORY
+            self._scheduler.on_refusal(task, refusal)
+
+        round = Round(self._cache, scores, self._refused_by_agent(now), self._wall_clock(), self._demand.wants_offers(now))
+        pending = list(round.pending)
+        self._scheduler.schedule(round)
+        self._round_time = self._clock() - now
+        self.is_finished = round._is_finished
+        self._window.on_round(has_launched=any(unit.is_launched for unit in pending))
+
+        if round._chosen and scores.capacity is None:
+            self.warn("`choose` has no effect until the servers are newer than release 0.4.0")
+        choices = [] if scores.capacity is None else self._choices.requests(round, pending, now)
+        offers = [offer for offer in round._offers if offer.offers]
+        writes = self._decline(offers, RoundDemand.of(round, pending), now)
+        writes += self._publish_waits(round._waits, now) + self._changes(round)
+        return self._accept(offers) + choices + [Request([it]) for it in writes]
+
+    def step_without_allocator(self, error: ApiError) -> list[Request]:
+        """Runs a round although the scores are unavailable, if no task needs them."""
+        if not self._has_pending:
+            return self.step(None)
+        self.warn(f"no round runs until the allocator responds: {error}")
+        return []
+
+    def _refused_by_agent(self, now: float) -> dict[str, set[str]]:
         self._refused_until = {key: until for key, until in self._refused_until.items() if until > now}
         refused: dict[str, set[str]] = {}
         for agent, task in self._refused_until:
             refused.setdefault(agent, set()).add(task)
-        round = Round(self._cache, scores, refused, time.time())
-        wanted = {unit.name for unit in round.pending}
-        self._scheduler.schedule(round)
-        self._round_time = time.monotonic() - now
-        self.is_finished = round._is_finished
-        writes = self._decline(round, wanted | ({""} if round._wants_offers else set()), now)
-        writes += self._publish_waits(round._waits, now)
+        return refused
+
+    def _changes(self, round: Round) -> list[Json]:
+        writes = [creation(self._framework, new) for new in round._created]
+        writes += [preemption_cost(round.tasks[name], cost) for name, cost in round._costs.items()]
         # A full quota would otherwise refuse the same objects in every round.
-        created = (it for it in round._created if (f"/{plural(it.kind)}", it.name) not in self._refused_until)
-        writes += [creation(self._framework, it) for it in created]
-        writes += [deletion(it) for it in round._deleted]
-        for it in round._killed:
-            writes.append(operation("patch", it, {"metadata": {"uid": it.metadata["uid"]}, "spec": {"killed": True}}))
-        return self._accept(round) + [Request([it]) for it in writes]
+        writes = [write for write in writes if (f"/{write['resource']}", write["name"]) not in self._refused_until]
+        writes += [deletion(old) for old in round._deleted]
+        for task in round._killed:
+            writes.append(operation("patch", task, {"metadata": {"uid": task.metadata["uid"]}, "spec": {"killed": True}}))
+        return writes
 
     def on_applied(self, request: Request, result: Json) -> None:
-        self._written_at = time.monotonic()
+        self._written_at = self._clock()
+        if request.is_choice:
+            self._choices.on_applied(request, self._written_at)
         for launch in (it for own in request.launches for it in own):
             self._unobserved["tasks", launch.task.name] = _progress(launch.task)
             for offer in launch.offer.offers:
@@ -117,7 +174,9 @@ class Session:
             self.warn(text, f"the request that starts with {name}: ")
 
     def on_rejected(self, request: Request, error: ApiError) -> list[Request]:
-        """Returns the accept of the units that were not refused, if there are any."""
+        """Returns the request for the units that were not refused, if there are any."""
+        if request.is_choice:
+            return self._on_choices_rejected(request, error)
         refused: list[Launch] = []
         for cause in error.causes or [{}]:
             refusal = Refusal(cause.get("reason", "Forbidden"), cause.get("message", str(error)))
@@ -128,11 +187,10 @@ class Session:
                 refused += self._on_refused(request, refusal, cause.get("field", ""))
             elif error.code not in (404, 409) or refusal.cause == "AlreadyExists":
                 target = request.operations[0]
-                self._refused_until[f"/{target['resource']}", target["name"]] = time.monotonic() + REFUSAL_MEMORY
+                self._refused_until[f"/{target['resource']}", target["name"]] = self._clock() + REFUSAL_MEMORY
                 self._scheduler.on_refusal(target["name"], refusal)
         if request.operations[0]["resource"] == "frameworks":
-            self._needs_revive = True
-            self._wanted = set()
+            self._demand.forget()
             self._waits = ""
         units = {it.unit for it in refused}
         accepts = (own for own, it in zip(request.launches, request.operations) if it["subresource"])
@@ -140,11 +198,22 @@ class Session:
         return [accept(self._framework, rest, is_retry=True)] if rest and units else []
 
     def warn(self, text: str, prefix: str = "") -> None:
-        now = time.monotonic()
+        now = self._clock()
         self._warned_until = {known: until for known, until in self._warned_until.items() if until > now}
         if text not in self._warned_until:
             self._warned_until[text] = now + WARNING_INTERVAL
             self._scheduler.on_warning(prefix + text)
+
+    def _on_choices_rejected(self, request: Request, error: ApiError) -> list[Request]:
+        blamed, rest = self._choices.split_rejected(request, error)
+        # The task was bound, changed or deleted meanwhile, and the next round shows that.
+        if error.code not in (404, 409):
+            refusal = Refusal(error.causes[0].get("reason", "Forbidden") if error.causes else "Forbidden", str(error))
+            for write in blamed:
+                agent = write["body"].get("choice", {}).get("agent", "")
+                self._refused_until[agent, write["name"]] = self._clock() + REFUSAL_MEMORY
+                self._scheduler.on_refusal(write["name"], refusal)
+        return rest
 
     def _on_refused(self, request: Request, refusal: Refusal, path: str) -> list[Launch]:
         """Returns the launches not to send again."""
@@ -162,44 +231,32 @@ class Session:
         blamed = [launches[index["tasks"]]] if "tasks" in index else launches
         memory = CAP_MEMORY if refusal.cause == "MaxRunningReached" else REFUSAL_MEMORY
         for it in blamed:
-            self._refused_until[it.offer.agent, it.task.name] = time.monotonic() + memory
+            self._refused_until[it.offer.agent, it.task.name] = self._clock() + memory
             self._scheduler.on_refusal(it.task.name, refusal)
         # A quota names one task at a time, so after a second refusal only the earlier tasks are sent again.
         return launches[index.get("tasks", 0):] if request.is_retry else blamed
 
-    def _accept(self, round: Round) -> list[Request]:
+    def _accept(self, offers: list[AgentOffer]) -> list[Request]:
         """Returns a transaction for each offer, and one for all that have only a part of some gang."""
-        offer_counts = Counter(unit for offer in round._offers for unit in {it.unit for it in offer._launches})
+        accepts = [[launch for launch in offer._launches if not launch.fit.is_choice] for offer in offers]
+        offer_counts = Counter(unit for launches in accepts for unit in {launch.unit for launch in launches})
         joint: list[Launch] = []
         transactions = [joint]
-        for offer in round._offers:
-            if any(offer_counts[it.unit] > 1 for it in offer._launches):
-                joint += offer._launches
+        for launches in accepts:
+            if any(offer_counts[launch.unit] > 1 for launch in launches):
+                joint += launches
             else:
-                transactions.append(offer._launches)
+                transactions.append(launches)
         return [accept(self._framework, launches) for launches in transactions if launches]
 
-    def _decline(self, round: Round, wanted: set[str], now: float) -> list[Json]:
-        """Returns the declines, and the change of the Framework's demand."""
-        unused = [it for it in round._offers if not it._launches]
-        since = self._held_since or now
-        is_due = self.is_finished or now - since >= HOLD
-        self._held_since = since if unused and not is_due else None
-        declined = [it for it in unused if is_due or it._declined_for is not None]
-        demand = None
-        if self._needs_revive and not wanted <= self._wanted:
-            self._needs_revive = False
-            self._revived += 1
-            demand = {"suppressed": False, "revived": self._revived}
-        elif declined and not wanted and len(unused) == len(round._offers):
-            demand = {"suppressed": True}
-        self._wanted = wanted
-        self._needs_revive |= bool(declined) or any(it._declined_for for it in round._offers)
+    def _decline(self, offers: list[AgentOffer], wanted: RoundDemand, now: float) -> list[Json]:
+        """Returns the change of the Framework's demand, and the declines."""
+        declined, demand = self._demand.respond(offers, wanted, now)
         writes = [operation("patch", self._framework, {"spec": {"demand": demand}})] if demand else []
         for offer in declined:
-            for it in offer.offers:
-                del self._cache["Offer"][it.name]
-                writes.append(operation("create", it, refuse_seconds(offer), "decline"))
+            for real in offer.offers:
+                del self._cache["Offer"][real.name]
+                writes.append(operation("create", real, refuse_seconds(offer), "decline"))
         return writes
 
     def _publish_waits(self, by_task: dict[str, str], now: float) -> list[Json]:

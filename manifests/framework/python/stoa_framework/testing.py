@@ -1,8 +1,16 @@
-"""Tests a scheduler without a cluster."""
-from dataclasses import dataclass
+"""Tests a scheduler without a real cluster: one round with `RoundBuilder`, or many with `TestCluster`."""
+import re
+from dataclasses import dataclass, field
 
 from ._objects import Json, Object
 from ._round import KINDS, Cache, Round, Scheduler
+from ._scores import RoundScores
+from ._test_cluster import TestCluster
+
+__all__ = ["RoundBuilder", "RoundOutcome", "TestCluster"]
+
+NAME = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
+NAME_CHARS_MAX = 253
 
 
 @dataclass
@@ -17,16 +25,20 @@ class RoundOutcome:
     declined: set[str]
     wants_offers: bool
     is_finished: bool
+    preemption_costs: dict[str, int] = field(default_factory=dict)
+    # The agent of each task of `Round.choose`, or None after `Round.withdraw`.
+    chosen: dict[str, str | None] = field(default_factory=dict)
 
 
 class RoundBuilder:
-    """Makes a `Round`. It has no allocator, so only resources decide what fits.
+    """Makes a `Round`. It has no allocator, so only resources and reservations decide what fits.
 
-    Manifests need no kind, name, framework or pool. Tasks with the same `spec.group` are a gang.
+    Manifests need no kind, name, framework or pool. Tasks with the same `spec.group` are a gang. The namespace is
+    `default`. An invalid name raises `ValueError`. Only `TestCluster` checks the other fields.
     """
 
     def __init__(self) -> None:
-        self._cache: Cache = {kind: {} for kind in KINDS}
+        self._cache: Cache = {kind: {} for kind in (*KINDS, "TaskGroup")}
         self._now = 0.0
 
     def at(self, now: float) -> "RoundBuilder":
@@ -45,7 +57,13 @@ class RoundBuilder:
 
     def object(self, new: Object) -> "RoundBuilder":
         """Adds or replaces an object, such as one that an earlier round has created."""
+        _check_name(new)
         self._cache[new.kind][new.name] = Object(new.manifest | {"metadata": new.metadata | {"uid": new.name}})
+        return self
+
+    def watch(self, plural: str, *manifests: Json) -> "RoundBuilder":
+        """Sets what `Round.objects` returns for a resource."""
+        self._cache[plural] = {watched.name: watched for watched in map(Object, manifests)}
         return self
 
     def build(self) -> Round:
@@ -53,7 +71,7 @@ class RoundBuilder:
         for name, task in self._cache["Task"].items():
             if task.state == "Pending":
                 units.setdefault(task.spec.get("group", f"/{name}"), []).append({"name": name})
-        return Round(self._cache, {"units": list(units.values())}, {}, self._now)
+        return Round(self._cache, RoundScores({"units": list(units.values())}, "default"), {}, self._now)
 
     def run(self, scheduler: Scheduler) -> RoundOutcome:
         """Calls the scheduler as an instance does that has become active."""
@@ -61,16 +79,26 @@ class RoundBuilder:
         for task in round.tasks.values():
             scheduler.on_update(task)
         scheduler.schedule(round)
-        launches = [launch for offer in round._offers for launch in offer._launches]
+        launches = round._launches
         units = dict.fromkeys(it.unit for it in launches)
         new_tasks = [it.task for it in launches if "uid" not in it.task.metadata]
+        created = round._created + [it for unit in units for it in unit._created] + new_tasks
+        for new in created:
+            _check_name(new)
         return RoundOutcome(
             launched={it.task.name: it.offer.agent for it in launches},
             waiting=round._waits,
-            created=round._created + [it for unit in units for it in unit._created] + new_tasks,
+            created=created,
             deleted=round._deleted + [it for unit in units for it in unit._deleted],
             killed={it.name for it in round._killed},
             declined={it.agent for it in round._offers if it._declined_for is not None},
             wants_offers=round._wants_offers,
             is_finished=round._is_finished,
+            preemption_costs=round._costs,
+            chosen={task.name: agent for unit, agent in round._chosen.items() for task in unit.tasks},
         )
+
+
+def _check_name(new: Object) -> None:
+    if len(new.name) > NAME_CHARS_MAX or not NAME.fullmatch(new.name):
+        raise ValueError(f"a server would reject the {new.kind} {new.name!r}: a name has only a-z, 0-9, '-' and '.'")
