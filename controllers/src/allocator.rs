@@ -179,8 +179,10 @@ impl Allocator {
 
     /// Ends the offers, filters and backoffs that have expired.
     pub(crate) fn expire(&mut self, now: UnixMillis) -> Vec<QueuedWrite> {
-        let writes = self.offers.expire(&mut self.demands, now);
-        self.dirty |= self.offers.expire_filters(&mut self.accounts.ledger, now);
+        let mut writes = self.offers.expire(&mut self.demands, now);
+        let filters = self.offers.expire_filters(&mut self.accounts.ledger, now);
+        self.dirty |= !filters.is_empty();
+        writes.extend(self.rescind_all(outdated::by_expired_filters(self.offers(), &filters)));
         // An agent that is no longer contended can be offered whole again.
         for agent in self.contention.expire(now) {
             self.accounts.ledger.mark_changed(&agent);

@@ -30,7 +30,7 @@ use crate::time::UnixMillis;
 pub(crate) use amount::{sum_scalars, with_cpus};
 pub(crate) use dependant::{CachedJob, Dependant, NextRunCause};
 pub use framework::CachedFramework;
-pub(crate) use framework::{DeclaredTasks, OfferRequirements};
+pub(crate) use framework::{DeclaredTasks, OfferRequirements, SCHEDULER_RELEASED};
 pub(crate) use from::{TaskListParser, reserved_parts};
 pub(crate) use interned_map::InternedMap;
 pub(crate) use key::CacheKey;

@@ -124,12 +124,19 @@ impl Allocator {
         {
             self.accounts.mark_freed();
         }
+        let mut unwanted = outdated::by_framework(self.offers(), delta);
         // To revive, as in Mesos, is to forget what the framework has declined.
         if outdated::should_revive(old, new) {
             self.offers.revive(key);
             self.externals.revive(key);
         }
-        self.rescind_all(outdated::by_framework(self.offers(), delta))
+        let has_returned = old.is_some_and(CachedFramework::has_no_scheduler);
+        if let Some(new) = new
+            && (has_returned || outdated::should_revive(old, Some(new)))
+        {
+            unwanted.extend(outdated::unattended(self.offers(), new));
+        }
+        self.rescind_all(unwanted)
     }
 
     /// Handles a change of a pool.

@@ -26,7 +26,7 @@ use crate::ledger::{ChargeTarget, Ledger};
 use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::time::UnixMillis;
-use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
+use crate::tracked_offers::{FilterKey, OfferIndex, OfferState, TrackedOffer};
 
 pub(super) use assumed_launches::AssumedLaunch;
 pub(crate) use draft::describe_offer;
@@ -249,13 +249,17 @@ impl OfferTracker {
         self.filters.revive(framework);
     }
 
-    /// Removes the expired decline filters. Returns whether there were any.
-    pub(super) fn expire_filters(&mut self, ledger: &mut Ledger, now: UnixMillis) -> bool {
+    /// Removes the expired decline filters, and returns their keys.
+    pub(super) fn expire_filters(
+        &mut self,
+        ledger: &mut Ledger,
+        now: UnixMillis,
+    ) -> Vec<FilterKey> {
         let expired = self.filters.expire(now);
         // Mark only their agents as changed, so that other agents need not be rechecked.
         for (_, _, agent) in &expired {
             ledger.mark_changed(agent);
         }
-        !expired.is_empty()
+        expired
     }
 }

@@ -12,7 +12,7 @@ use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, OfferReq
 use crate::object_cache::{ObjectCache, ObjectDelta};
 use crate::placement::may_offer;
 use crate::time::UnixMillis;
-use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
+use crate::tracked_offers::{FilterKey, OfferIndex, OfferState, TrackedOffer};
 
 /// Returns the offers that the change of an agent outdates. `account` already reflects the change.
 pub(super) fn by_agent(
@@ -70,6 +70,7 @@ pub(super) fn by_framework(
     };
     let made_to_it = offers.for_framework(&old.key);
     let mut outdated = match delta.new.as_deref() {
+        Some(new) if new.has_no_scheduler() && !old.has_no_scheduler() => keys(made_to_it),
         Some(new) if !new.meta.deleting && offer_settings(new) == offer_settings(old) => {
             if new.can_receive_offers() == old.can_receive_offers()
                 && new.unsuppressed_pools().eq(old.unsuppressed_pools())
@@ -90,6 +91,29 @@ pub(super) fn by_framework(
         outdated.extend(keys(shared));
     }
     outdated
+}
+
+/// Returns the offers to frameworks without a scheduler that another framework may want now.
+pub(super) fn unattended(offers: &OfferIndex, wanted_by: &CachedFramework) -> Vec<ObjectKey> {
+    let wants_offers = wanted_by.scheduler == Scheduler::External
+        && !wanted_by.has_no_scheduler()
+        && wanted_by.unsuppressed_pools().next().is_some();
+    if !wants_offers {
+        return Vec::new();
+    }
+    keys(
+        offers
+            .unattended()
+            .filter(|offer| offer.target.framework != wanted_by.key),
+    )
+}
+
+/// Returns the offers to frameworks without a scheduler that had what another framework no longer declines.
+pub(super) fn by_expired_filters(offers: &OfferIndex, expired: &[FilterKey]) -> Vec<ObjectKey> {
+    keys(expired.iter().flat_map(|(framework, _, agent)| {
+        let on_agent = offers.on_agent(agent);
+        on_agent.filter(move |offer| offer.is_unattended && offer.target.framework != *framework)
+    }))
 }
 
 fn may_keep(framework: &CachedFramework, offer: &TrackedOffer) -> bool {

@@ -18,6 +18,7 @@ mod grant;
 mod offer_sizes;
 mod revocable;
 mod turn;
+mod unattended;
 mod unit_offers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,6 +180,7 @@ impl<'a> AllocationRound<'a> {
         );
         let mut placing = self.activate_queues(&waiting);
         let mut served_last = Vec::new();
+        let mut unattended = Vec::new();
 
         while let Some((key, pool)) =
             self.next_framework(|key, pool| placing.get(key) == Some(pool))
@@ -208,6 +210,11 @@ impl<'a> AllocationRound<'a> {
                     if placing.is_empty() && !self.allocator.externals.has_offerable_agents() =>
                 {
                     break;
+                }
+                Some(framework) if framework.has_no_scheduler() => {
+                    let pool = pool.clone();
+                    unattended.push(OfferRecipient { framework, pool });
+                    false
                 }
                 // It has let an offer expire while others wait, so it gets only what they leave.
                 Some(framework) if self.is_served_last(&key) => {
@@ -247,6 +254,9 @@ impl<'a> AllocationRound<'a> {
 
         while !served_last.is_empty() {
             served_last.retain(|to| self.grant(to, false));
+        }
+        for to in &unattended {
+            self.grant_unattended(to);
         }
     }
 

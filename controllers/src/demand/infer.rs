@@ -59,7 +59,7 @@ pub(super) fn wanted(
     demand: &mut OwnerDemand,
     nominated: &[Arc<CachedTask>],
 ) -> Wanted {
-    let is_served = !framework.meta.deleting && !framework.has_dead_scheduler();
+    let is_served = !framework.meta.deleting && !framework.has_no_scheduler();
     let pools: Vec<&CachedPool> = if is_served {
         framework
             .unsuppressed_pools()

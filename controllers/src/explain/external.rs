@@ -16,7 +16,7 @@ pub(super) fn explain_scheduler(
     }
     let (state, remedy) = if framework.has_ended() {
         ("has ended", "the Framework to be created again")
-    } else if framework.has_dead_scheduler() || !framework.can_receive_offers() {
+    } else if framework.has_no_scheduler() || !framework.can_receive_offers() {
         ("has no running scheduler", "a scheduler to start")
     } else if framework.unsuppressed_pools().next().is_none() {
         ("has suppressed offers", "its scheduler to revive offers")

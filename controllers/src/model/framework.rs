@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Toleration;
 use manifests::duration::Span;
+use manifests::kinds::framework::ReleaseReason;
 use manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand};
 use manifests::resources::Resources;
 use serde_json::Value;
@@ -18,6 +19,9 @@ const GPU_CAPABILITY: &str = "GPU_RESOURCES";
 /// The Mesos capability that a framework needs to receive offers from other regions than its
 /// server's.
 const REGION_CAPABILITY: &str = "REGION_AWARE";
+
+/// The condition type that a framework has while its scheduler's Lease is released with a reason.
+pub(crate) const SCHEDULER_RELEASED: &str = "SchedulerReleased";
 
 /// A parsed Framework.
 #[derive(Clone, Debug, PartialEq)]
@@ -49,6 +53,8 @@ pub struct CachedFramework {
     pub tolerations: Vec<Toleration>,
     /// The offers that an external framework wants.
     pub demand: OfferDemand,
+    /// The reason of its condition `SchedulerReleased`.
+    pub release: Option<ReleaseReason>,
     /// Status as stored.
     pub status: kinds::FrameworkStatus,
 }
@@ -135,14 +141,20 @@ impl CachedFramework {
             && (self.meta.deleting, self.can_receive_offers())
                 == (old.meta.deleting, old.can_receive_offers())
             && (self.offer_timeout, self.stream_id()) == (old.offer_timeout, old.stream_id())
-            && self.has_dead_scheduler() == old.has_dead_scheduler()
+            && self.has_no_scheduler() == old.has_no_scheduler()
     }
 
-    /// Whether its scheduler's Lease has expired, and no successor has acted. It still gets offers,
-    /// because a successor without a Lease shows itself by responding to one.
+    /// Whether its scheduler is lost, and no successor has acted.
     #[must_use]
     pub const fn has_dead_scheduler(&self) -> bool {
         self.status.scheduler_lost_at.is_some()
+    }
+
+    /// Whether its scheduler is lost, or has released its Lease. Nothing waits for capacity then. It still
+    /// gets one offer at a time, because a successor without a Lease shows itself by responding to one.
+    #[must_use]
+    pub const fn has_no_scheduler(&self) -> bool {
+        self.has_dead_scheduler() || self.release.is_some()
     }
 
     /// Whether this is not an object, but the placeholder of a reservation that waits.
@@ -273,6 +285,17 @@ impl OfferDemand {
     }
 }
 
+fn recorded_release(status: &kinds::FrameworkStatus) -> Option<ReleaseReason> {
+    let mut conditions = status.conditions.iter();
+    let released = conditions.find(|condition| condition.kind == SCHEDULER_RELEASED)?;
+    match released.reason.as_deref()? {
+        "Finished" => Some(ReleaseReason::Finished),
+        "Stopped" => Some(ReleaseReason::Stopped),
+        "Failed" => Some(ReleaseReason::Failed),
+        _ => None,
+    }
+}
+
 /// Whether a `FrameworkInfo` lists the capability.
 fn has_capability(info: &Value, wanted: &str) -> bool {
     let capabilities = info["capabilities"].as_array().into_iter().flatten();
@@ -327,6 +350,7 @@ impl Cacheable for CachedFramework {
                 spec.mesos.as_ref(),
                 status.connection.as_ref(),
             ),
+            release: recorded_release(&status),
             status,
         }
     }

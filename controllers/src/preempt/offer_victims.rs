@@ -402,7 +402,7 @@ impl<'a> UnitSearch<'_, 'a> {
         if !offer.may_be_accepted() || offer.is_reviewed {
             return Some(OfferCost::Protected);
         }
-        if offer.must_rescind || self.unit.is_critical() {
+        if offer.must_rescind || offer.is_unattended || self.unit.is_critical() {
             return Some(OfferCost::Free);
         }
         if offer.is_protected_at(*now) && !is_own {

@@ -352,7 +352,11 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now: UnixMi
         ),
         (None, None) if framework.has_dead_scheduler() => {
             let name = &framework.key.name;
-            let text = format!("the Lease {SCHEDULER_LEASE_PREFIX}{name} has expired");
+            let state = match framework.release {
+                Some(_) => "was released, and no successor has taken it",
+                None => "has expired",
+            };
+            let text = format!("the Lease {SCHEDULER_LEASE_PREFIX}{name} {state}");
             ("False", "SchedulerLost", Some(text))
         }
         (None, None) if is_disconnected => {

@@ -4,9 +4,10 @@
 //! | framework | action |
 //! |---|---|
 //! | connected through a server whose Lease expired | mark it disconnected |
-//! | its scheduler's own Lease expired | mark the scheduler as lost, and revive offers |
-//! | lost, but a scheduler without a Lease acts | delete the Lease, which ends the loss |
-//! | disconnected for too long, or lost with `failoverTeardown` | terminate it |
+//! | its scheduler released its own Lease with a reason | record that, and revive offers |
+//! | that Lease expired, or its holder failed, or stopped and has no successor | mark the scheduler as lost, and revive offers |
+//! | lost or released, but a scheduler without a Lease acts | delete the Lease, which ends the loss |
+//! | disconnected for too long, or lost with `failoverTeardown` unless it was stopped | terminate it |
 //! | terminated | kill its tasks; keep it as history until newer ones displace it |
 //!
 //! Deleting a framework deletes its tasks through their owner references; see `garbage.rs`.
@@ -176,10 +177,10 @@ impl FrameworkReconciler {
         }
         let switches =
             |framework: &CachedFramework| (framework.demand.suppressed, framework.demand.revived);
-        if old.is_some_and(|old| old.has_dead_scheduler() && switches(old) != switches(new)) {
-            self.schedulers.observe_activity(new, now);
+        if old.is_some_and(|old| old.has_no_scheduler() && switches(old) != switches(new)) {
+            self.schedulers.observe_activity(new, new.meta.version, now);
         }
-        let has_lease = new.has_dead_scheduler() || self.schedulers.of(new).is_some();
+        let has_lease = new.has_no_scheduler() || self.schedulers.of(new).is_some();
         if new.is_mesos || new.has_ended() || has_lease {
             self.frameworks.mark(key.clone());
         }
@@ -209,7 +210,9 @@ impl FrameworkReconciler {
         if offer.phase != OfferPhase::Open
             && delta.new.is_some()
             && let Some(framework) = cache.frameworks.get(key)
-            && self.schedulers.observe_activity(framework, now)
+            && self
+                .schedulers
+                .observe_activity(framework, offer.meta.version, now)
         {
             self.frameworks.mark(key.clone());
         }
@@ -290,6 +293,7 @@ impl FrameworkReconciler {
         let at = match decision {
             FailoverAction::Wait(at) => at,
             FailoverAction::Disconnect
+            | FailoverAction::RecordRelease(_)
             | FailoverAction::MarkLost
             | FailoverAction::ClearLost
             | FailoverAction::DeleteLease

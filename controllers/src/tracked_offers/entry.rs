@@ -74,6 +74,8 @@ pub struct TrackedOffer {
     pub created_at: UnixMillis,
     /// Whether it was made for a waiting task, ahead of others. At first it then counts as that task.
     pub is_protected: bool,
+    /// Whether its framework had no scheduler when it was made. It then gives way to anybody.
+    pub(crate) is_unattended: bool,
     /// Whether tasks were preempted or capacity was held for the offer.
     pub was_freed: bool,
     /// If tasks of its own framework may have been preempted for it: the priority of the task that it is for.
@@ -137,6 +139,7 @@ impl TrackedOffer {
             is_current_term: true,
             created_at: UnixMillis::EPOCH,
             is_protected: false,
+            is_unattended: false,
             was_freed: false,
             freed_for_priority: None,
             held: None,
@@ -178,6 +181,9 @@ impl TrackedOffer {
 
     /// Returns from when the offer is unused.
     pub(crate) fn unused_at(&self) -> UnixMillis {
+        if self.is_unattended {
+            return self.created_at;
+        }
         self.created_at + UNUSED_AFTER
     }
 

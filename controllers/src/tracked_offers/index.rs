@@ -28,6 +28,8 @@ pub struct OfferIndex {
     /// Sorted. Most agents have one offer, for which a set would take ten times the memory.
     agents: HashMap<ObjectName, Vec<ObjectKey>>,
     frameworks: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The offers to frameworks without a scheduler.
+    unattended: BTreeSet<ObjectKey>,
     /// Expiry times of the outstanding offers.
     expiries: TimerQueue<ObjectKey>,
 }
@@ -52,6 +54,12 @@ impl OfferIndex {
     /// Returns the offers that have not expired, those that expire first at the front.
     pub(crate) fn by_expiry(&self) -> impl Iterator<Item = &TrackedOffer> {
         self.expiries.keys().filter_map(|key| self.entries.get(key))
+    }
+
+    /// Returns the offers that were made to frameworks without a scheduler.
+    pub(crate) fn unattended(&self) -> impl Iterator<Item = &TrackedOffer> {
+        let keys = self.unattended.iter();
+        keys.filter_map(|key| self.entries.get(key))
     }
 
     /// Whether there are no offers.
@@ -85,6 +93,9 @@ impl OfferIndex {
         }
         let same_framework = self.frameworks.entry(entry.target.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
+        if entry.is_unattended {
+            self.unattended.insert(entry.key.clone());
+        }
         self.expiries.insert(entry.expires_at, entry.key.clone());
         self.entries.insert(&entry.key.clone(), entry);
     }
@@ -124,6 +135,7 @@ impl OfferIndex {
     pub fn remove(&mut self, key: &ObjectKey) -> Option<TrackedOffer> {
         self.close(key)?;
         let entry = self.entries.remove(key)?;
+        self.unattended.remove(key);
         if let Some(keys) = self.agents.get_mut(&entry.target.agent) {
             keys.retain(|other| other != key);
             if keys.is_empty() {

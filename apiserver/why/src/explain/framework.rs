@@ -20,6 +20,9 @@ use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
 
 const OFFERED: &str = "Offered";
 
+/// The condition that says why the scheduler has released its Lease.
+const SCHEDULER_RELEASED: &str = "SchedulerReleased";
+
 const REASONS_MAX: usize = 10;
 
 /// Without it, a Mesos framework gets no offers from agents with GPUs.
@@ -62,6 +65,9 @@ pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<Finding>> {
     let since = status.scheduler_lost_at.as_ref()?.0;
     let name = framework.metadata.name.as_deref().unwrap_or_default();
     let spec = &framework.spec;
+    let mut conditions = status.conditions.iter();
+    let release = conditions.find(|condition| condition.kind == SCHEDULER_RELEASED);
+    let is_stopped = release.is_some_and(|release| release.reason.as_deref() == Some("Stopped"));
     let outcome = match spec.failover_timeout {
         _ if status.ended_at.is_some() => {
             finding!(
@@ -69,7 +75,7 @@ pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<Finding>> {
                 "it has ended, and its tasks are stopped; delete it and create it again"
             )
         }
-        Some(timeout) if spec.failover_teardown => finding!(
+        Some(timeout) if spec.failover_teardown && !is_stopped => finding!(
             Failover,
             "its tasks are stopped after its failover timeout of {timeout} s",
             timeout = timeout.ms() / 1_000
@@ -80,13 +86,24 @@ pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<Finding>> {
         ),
     };
     let lease = format!("lease/{SCHEDULER_LEASE_PREFIX}{name}");
-    let summary = finding!(
-        SchedulerLost,
-        "{subject} has no scheduler: {lease} expired at {since}",
-        subject = ObjectName::new("framework", name),
-        lease,
-        since = format!("{since:.0}")
-    );
+    let subject = ObjectName::new("framework", name);
+    let summary = match release.and_then(|release| release.message.as_deref()) {
+        Some(cause) => finding!(
+            SchedulerLost,
+            "{subject} has no scheduler since {since}: {cause}, and no other has taken {lease}",
+            subject,
+            since = format!("{since:.0}"),
+            cause,
+            lease
+        ),
+        None => finding!(
+            SchedulerLost,
+            "{subject} has no scheduler: {lease} expired at {since}",
+            subject,
+            lease,
+            since = format!("{since:.0}")
+        ),
+    };
     Some(vec![summary, outcome])
 }
 

@@ -45,6 +45,7 @@ impl OfferTracker {
         let timeout = timeout.unwrap_or(self.default_timeout);
         self.index.insert(TrackedOffer {
             is_draft: true,
+            is_unattended: recipient.framework.has_no_scheduler(),
             created_at: now,
             expires_at: now.saturating_add(timeout),
             ..TrackedOffer::new(key.clone(), target.clone(), recipient.pool.clone())

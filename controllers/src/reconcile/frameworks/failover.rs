@@ -1,5 +1,5 @@
-//! Failover timeout: decides what happens to a framework whose scheduler is disconnected or has let
-//! its Lease expire, and builds the write.
+//! Failover timeout: decides what happens to a framework whose scheduler is disconnected, has let
+//! its Lease expire or has released it, and builds the write.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::ops::Range;
@@ -8,12 +8,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::duration::Span;
+use manifests::kinds::framework::ReleaseReason;
 use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 use serde_json::{Value, json};
 
 use super::schedulers::{HeldSchedulerLease, delete_lease};
 use super::servers::ServerLeases;
-use crate::model::CachedFramework;
+use crate::model::{CachedFramework, SCHEDULER_RELEASED};
 use crate::object_cache::{AgentContact, ObjectCache, object_ref};
 use crate::reconcile::ReconcileWrite;
 use crate::time::{PausedDeadlines, UnixMillis};
@@ -37,11 +38,13 @@ pub(super) enum FailoverAction {
     /// Mark the framework as disconnected from now on, because its server is gone or its disconnect
     /// time is missing.
     Disconnect,
-    /// Record that the scheduler's Lease has expired, and undo its suppression and its declines.
+    /// Record why the scheduler has released its Lease, or with `None` that a successor has ended the release.
+    RecordRelease(Option<ReleaseReason>),
+    /// Record that the scheduler's Lease has expired, or that it has failed.
     MarkLost,
-    /// The Lease was renewed, released or deleted, so the scheduler no longer counts as lost.
+    /// The Lease was renewed, deleted, or released without a failure or a stop, so the scheduler no longer counts as lost.
     ClearLost,
-    /// Delete the expired Lease, because a scheduler without one has taken over.
+    /// Delete the expired or released Lease, because a scheduler without one has taken over.
     DeleteLease,
     /// Terminate the framework, because its failover timeout has expired.
     Terminate,
@@ -81,6 +84,11 @@ pub(super) fn decide(
             FailoverAction::RecordTeardown
         };
     }
+    let release = lease.and_then(|lease| lease.release);
+    if release != framework.release {
+        return FailoverAction::RecordRelease(release);
+    }
+
     let absence = if framework.is_mesos {
         stream_absence(framework, servers, seen, now)
     } else {
@@ -136,20 +144,29 @@ fn lease_absence(
         return Break(lost_at.map_or(Wait(None), |_| ClearLost));
     };
     let expiry = lease.expiry();
-    if lost_at.is_none() {
-        Break(wait_until(expiry, now, MarkLost))
-    } else if now < expiry && lease.is_renewed {
-        Break(ClearLost)
-    } else if lease.has_successor {
-        Break(DeleteLease)
-    } else if now < expiry {
-        // The scheduler may have returned just before this leader took over.
-        Break(Wait(Some(expiry)))
-    } else if framework.failover_teardown {
-        disconnected_since(lost_at, seen, now).map_or(Break(MarkLost), Continue)
-    } else {
-        Break(Wait(None))
-    }
+    let is_lost = lost_at.is_some();
+    let is_renewed = now < expiry && lease.is_renewed;
+    Break(match lease.release {
+        Some(_) if lease.has_successor => DeleteLease,
+        Some(ReleaseReason::Finished) => lost_at.map_or(Wait(None), |_| ClearLost),
+        Some(ReleaseReason::Failed) if !is_lost => MarkLost,
+        Some(ReleaseReason::Stopped) | None if !is_lost => wait_until(expiry, now, MarkLost),
+        // An upgrade may take longer than the failover timeout, and must not cost the tasks.
+        Some(ReleaseReason::Stopped) => Wait(None),
+        None if is_renewed => ClearLost,
+        None if lease.has_successor => DeleteLease,
+        // The scheduler may have returned just before this leader took over. After a failure, a standby
+        // gets as long to take the Lease.
+        Some(ReleaseReason::Failed) | None if now < expiry => Wait(Some(expiry)),
+        Some(ReleaseReason::Failed) | None if framework.failover_teardown => {
+            let Some(since) = disconnected_since(lost_at, seen, now) else {
+                return Break(MarkLost);
+            };
+            // A successor may have failed so quickly that an earlier loss was never cleared.
+            return Continue(lease.failed_at().map_or(since, |at| at.max(since)));
+        }
+        Some(ReleaseReason::Failed) | None => Wait(None),
+    })
 }
 
 /// Returns by when a scheduler reconnects if an outage has disconnected it. Its backoff doubles, so it
@@ -222,7 +239,21 @@ pub(super) fn action_write(
         FailoverAction::Disconnect => {
             json!({ "connection": { "connected": false, "since": timestamp } })
         }
-        FailoverAction::MarkLost => return Some(loss_write(framework, &timestamp)),
+        FailoverAction::RecordRelease(None) => {
+            let mut conditions = framework.status.conditions.clone();
+            conditions.retain(|condition| condition.kind != SCHEDULER_RELEASED);
+            json!({ "conditions": conditions, "schedulerLostAt": null })
+        }
+        FailoverAction::RecordRelease(Some(reason)) => {
+            let mut conditions = framework.status.conditions.clone();
+            condition::set(&mut conditions, released_condition(reason, now));
+            let status = json!({ "conditions": conditions });
+            return Some(absence_write(framework, &status));
+        }
+        FailoverAction::MarkLost => {
+            let status = json!({ "schedulerLostAt": timestamp });
+            return Some(absence_write(framework, &status));
+        }
         FailoverAction::ClearLost => json!({ "schedulerLostAt": null }),
         FailoverAction::DeleteLease => {
             let object = object_ref(framework);
@@ -245,20 +276,38 @@ pub(super) fn action_write(
     Some(ReconcileWrite::status_if_unchanged(framework, &status))
 }
 
-/// The revive comes first, because one that follows the loss is taken for a successor's.
-fn loss_write(framework: &CachedFramework, timestamp: &str) -> ReconcileWrite {
-    let mut write = ReconcileWrite::status(framework, &json!({ "schedulerLostAt": timestamp }));
-    if !framework.has_dead_scheduler() {
-        let revived = framework.demand.revived.saturating_add(1);
-        let body = json!({
-            "metadata": txn::preconditions(&framework.meta),
-            "spec": { "demand": { "suppressed": false, "revived": revived } },
-        });
-        write
-            .operations
-            .insert(0, txn::patch_object(&write.object, body));
+/// Writes a status that shows the scheduler as gone. The first such write undoes its suppression and its
+/// declines. The revive comes first, because one that follows is taken for a successor's.
+fn absence_write(framework: &CachedFramework, status: &Value) -> ReconcileWrite {
+    if framework.has_no_scheduler() {
+        return ReconcileWrite::status_if_unchanged(framework, status);
     }
+
+    let revived = framework.demand.revived.saturating_add(1);
+    let body = json!({
+        "metadata": txn::preconditions(&framework.meta),
+        "spec": { "demand": { "suppressed": false, "choosesAgents": null, "revived": revived } },
+    });
+    let mut write = ReconcileWrite::status(framework, status);
     write
+        .operations
+        .insert(0, txn::patch_object(&write.object, body));
+    write
+}
+
+fn released_condition(reason: ReleaseReason, now: UnixMillis) -> Condition {
+    let message = match reason {
+        ReleaseReason::Finished => "its scheduler has finished",
+        ReleaseReason::Stopped => "its scheduler was stopped",
+        ReleaseReason::Failed => "its scheduler has failed or hangs",
+    };
+    Condition {
+        kind: SCHEDULER_RELEASED.to_owned(),
+        status: "True".to_owned(),
+        reason: Some(format!("{reason:?}")),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(txn::condition_time(now)),
+    }
 }
 
 fn with_ended_condition(

@@ -1,14 +1,16 @@
 //! `SchedulerLeases`: the liveness of the external schedulers that hold the Lease `scheduler-FRAMEWORK`.
 //!
 //! A Lease's duration counts from when the leader observed its renewal, whatever its `renewTime` says.
+//! A release counts only if its annotation gives a reason. After any other, the framework has no Lease.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::coordination::v1::Lease;
+use kube::ResourceExt;
 use manifests::bundle::TransactionOperation;
 use manifests::duration::Span;
 use manifests::kinds::Scheduler;
-use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
+use manifests::kinds::framework::{RELEASE_ANNOTATION, ReleaseReason, SCHEDULER_LEASE_PREFIX};
 
 use crate::model::{CachedFramework, ObjectKey, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta, object_ref};
@@ -19,7 +21,7 @@ use crate::txn;
 /// make it seven times, and a kubelet's four.
 const RENEWALS_MIN: u64 = 3;
 
-/// The Leases that have a holder, by framework.
+/// The Leases that have a holder or a reason for their release, by framework.
 #[derive(Debug, Default)]
 pub(super) struct SchedulerLeases {
     held: BTreeMap<ObjectKey, HeldSchedulerLease>,
@@ -32,6 +34,9 @@ pub(super) struct HeldSchedulerLease {
     /// When it was last written, as far as this leader knows.
     written_at: UnixMillis,
     duration: Span,
+    version: u64,
+    /// Why its holder has released it.
+    pub(super) release: Option<ReleaseReason>,
     /// False if this leader has seen only one version, which may be of any age.
     pub(super) is_renewed: bool,
     /// Whether a scheduler has acted after the holder stopped renewing.
@@ -41,6 +46,11 @@ pub(super) struct HeldSchedulerLease {
 impl HeldSchedulerLease {
     pub(super) const fn expiry(self) -> UnixMillis {
         self.seen_at.saturating_add(self.duration)
+    }
+
+    /// Returns when the holder failed, if it has said so.
+    pub(super) fn failed_at(self) -> Option<UnixMillis> {
+        (self.release == Some(ReleaseReason::Failed)).then(|| self.written_at.min(self.seen_at))
     }
 }
 
@@ -65,11 +75,9 @@ impl SchedulerLeases {
         if old == new {
             return None;
         }
-        let held = new.filter(|spec| {
-            spec.holder_identity
-                .as_ref()
-                .is_some_and(|id| !id.is_empty())
-        });
+        let lease = &delta.latest().object;
+        let release = release_reason(lease);
+        let held = new.filter(|_| has_holder(lease) || release.is_some());
         if let Some(seconds) = held.and_then(|spec| spec.lease_duration_seconds) {
             let stated = held
                 .and_then(|spec| UnixMillis::checked_from_timestamp(spec.renew_time.as_ref()?.0));
@@ -82,6 +90,8 @@ impl SchedulerLeases {
                 seen_at: now,
                 written_at: written_at.max(delta.latest().meta.created_at),
                 duration: Span::from_secs(seconds.unsigned_abs().into()),
+                version: delta.latest().meta.version,
+                release,
                 is_renewed: old.is_some(),
                 has_successor: false,
             };
@@ -92,15 +102,23 @@ impl SchedulerLeases {
         Some(framework)
     }
 
-    /// Records that some scheduler has acted for the framework. Returns true if that shows a successor.
+    /// Records that some scheduler has acted for the framework, in the write with this resourceVersion.
+    /// Returns true if that shows a successor.
     pub(super) fn observe_activity(
         &mut self,
         framework: &CachedFramework,
+        version: u64,
         now: UnixMillis,
     ) -> bool {
         let Some(lease) = self.held.get_mut(&framework.key) else {
             return false;
         };
+        if lease.release.is_some() {
+            // The release was the holder's last write, but the watches may show its earlier ones later.
+            lease.has_successor |= version > lease.version;
+            return lease.has_successor;
+        }
+
         // A successor may fill its pool before the Lease expires, and then gets no offer to respond to.
         let is_overdue = now > lease.seen_at + lease.duration / RENEWALS_MIN;
         lease.has_successor |= is_overdue || framework.has_dead_scheduler() && !lease.is_renewed;
@@ -116,6 +134,19 @@ impl SchedulerLeases {
         // An earlier Framework of this name may have left its Lease.
         lease.filter(|lease| lease.written_at >= framework.meta.created_at)
     }
+}
+
+fn has_holder(lease: &Lease) -> bool {
+    let spec = lease.spec.as_ref();
+    spec.is_some_and(|spec| spec.holder_identity.iter().any(|id| !id.is_empty()))
+}
+
+fn release_reason(lease: &Lease) -> Option<ReleaseReason> {
+    if has_holder(lease) {
+        return None;
+    }
+    let annotation = lease.annotations().get(RELEASE_ANNOTATION)?;
+    ReleaseReason::parse(annotation, lease.spec.as_ref()?.renew_time.as_ref()?)
 }
 
 /// Returns the deletion of a framework's Lease. It fails if a scheduler has taken the Lease meanwhile.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use controllers::model::ObjectKey;
 use controllers::txn;
+use manifests::kinds::framework::RELEASE_ANNOTATION;
 use manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
@@ -60,19 +61,26 @@ impl<'a> CommandFields<'a> {
         self.text(name).map_or(Ok(default), parse_number)
     }
 
-    /// Parses `at=1 released` into the Lease of a framework's scheduler.
+    /// Parses `at=1 released=Failed` into the Lease of a framework's scheduler.
     pub(super) fn scheduler_lease(
         &mut self,
         framework: &ObjectKey,
     ) -> Result<Value, ScenarioProblem> {
         let name = format!("scheduler-{}", framework.name);
+        let released = self.text("released");
+        let at: u64 = self.number("at", 0)?;
+        let annotated_at = txn::format_micro_time(self.number("annotated", at)?);
+        let reason = released.filter(|reason| !reason.is_empty());
+        let annotation =
+            reason.map(|reason| (RELEASE_ANNOTATION, format!("{reason} {annotated_at}")));
+        let annotations = BTreeMap::from_iter(annotation);
         Ok(json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": { "namespace": &*framework.namespace, "name": name },
+            "metadata": { "namespace": &*framework.namespace, "name": name, "annotations": annotations },
             "spec": {
-                "holderIdentity": if self.flag("released") { "" } else { "scheduler" },
+                "holderIdentity": if released.is_some() { "" } else { "scheduler" },
                 "leaseDurationSeconds": 15,
-                "renewTime": txn::format_micro_time(self.number("at", 0)?),
+                "renewTime": txn::format_micro_time(at),
             },
         }))
     }

@@ -15,6 +15,7 @@
 //! | `framework NAME external wants=cpus:2 requests=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
 //! | `lease FRAMEWORK at=1 released` | its scheduler writes its Lease of 15 s; a renewal needs another `at`. `framework NAME teardown` sets `failoverTeardown` |
+//! | `lease FRAMEWORK at=2 released=Failed annotated=1` | a release with a reason. With `annotated`, that is left over from the release at another time |
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
 //! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |

@@ -89,3 +89,130 @@ fn a_successor_without_a_lease_keeps_the_framework() {
         assert_eq!(state(TEARDOWN, &rest), [false, false], "{successor}");
     }
 }
+
+/// Returns the commands that let minutes pass without a gap, which the leader would take for a suspension.
+fn minutes(count: usize) -> String {
+    "\npass 1000".repeat(count * 60)
+}
+
+#[test]
+fn the_reason_of_a_release_decides_on_the_loss_and_the_teardown() {
+    for (release, soon, later) in [
+        ("released=Failed", [true, false], [true, true]),
+        ("released=Stopped", [false, false], [true, false]),
+        ("released=Finished", [false, false], [false, false]),
+        // A library of release 0.4.0 gives no reason, and keeps that of an earlier holder.
+        (
+            "released=Failed annotated=0",
+            [false, false],
+            [false, false],
+        ),
+    ] {
+        let release = format!("lease e at=1 {release}\npass 1000");
+        assert_eq!(state(TEARDOWN, &release), soon, "{release}");
+        for leader in ["", "leader 2", "pass 20000\nleader 2"] {
+            let rest = format!("{release}\n{leader}{}", minutes(2));
+            assert_eq!(state(TEARDOWN, &rest), later, "{release} {leader}");
+        }
+    }
+}
+
+#[test]
+fn a_successor_ends_a_release() {
+    for reason in ["Failed", "Stopped", "Finished"] {
+        for successor in ["lease e at=2", "decline n1", "lease e at=2 released"] {
+            let rest =
+                format!("lease e at=1 released={reason}\npass 20000\n{successor}\npass 2000");
+            assert_eq!(state(TEARDOWN, &rest), [false, false], "{rest}");
+            let show = format!("{rest}\nshow status kind=frameworks name=e fields=conditions");
+            assert!(!play("", &show).contains("Scheduler"), "{rest}");
+        }
+    }
+}
+
+#[test]
+fn a_failure_after_a_long_stop_gets_the_whole_failover_timeout() {
+    let stop = format!("lease e at=1 released=Stopped{}", minutes(2));
+    let failure = format!("{stop}\nlease e at=2 released=Failed\npass 15000\npass 44000");
+    assert_eq!(state(TEARDOWN, &failure), [true, false]);
+    let longer = format!("{failure}\npass 1000");
+    assert_eq!(state(TEARDOWN, &longer), [true, true]);
+}
+
+/// The ways in which a scheduler leaves.
+const DEPARTURES: [&str; 4] = [
+    "pass 15000",
+    "lease e at=1 released=Failed",
+    "lease e at=1 released=Stopped",
+    "lease e at=1 released=Finished",
+];
+
+/// Returns the offers on three idle agents after `rest`, which follows the departure of the scheduler of `e`.
+fn offers_after(departure: &str, rest: &str) -> String {
+    run(&format!(
+        "pool p
+         pool q
+         agent n1 cpus=4
+         agent n2 cpus=4
+         agent n3 cpus=4
+         framework e pool=p external timeout=1h
+         lease e
+         {departure}
+         pass 1
+         {rest}
+         show offers"
+    ))
+    .unwrap()
+}
+
+#[test]
+fn a_framework_without_a_scheduler_has_one_offer_until_a_successor_responds() {
+    for departure in DEPARTURES {
+        let offers = offers_after(departure, "");
+        assert_eq!(offers.lines().count(), 1, "{departure}\n{offers}");
+        let agent = offers.split([' ', ':']).nth(2).unwrap();
+        let rest = format!("accept {agent} tasks=t cpus=4\npass 1");
+        let offers = offers_after(departure, &rest);
+        assert_eq!(offers.lines().count(), 2, "{departure}\n{offers}");
+    }
+}
+
+#[test]
+fn a_framework_without_a_scheduler_keeps_nothing_from_a_mesos_framework() {
+    let mesos = "framework m pool=q external mesos\nconnect m";
+    let declined = format!("{mesos}\ndecline n2 refuse=3\npass 1000\npass 2000");
+    for departure in DEPARTURES {
+        for rest in [mesos, &declined] {
+            let offers = offers_after(departure, rest);
+            let whole = offers.lines().filter(|line| line.starts_with("m on"));
+            let whole = whole.filter(|line| line.contains("cpus 4"));
+            assert_eq!(whole.count(), 3, "{departure}\n{rest}\n{offers}");
+        }
+    }
+}
+
+#[test]
+fn nothing_is_preempted_for_a_framework_without_a_scheduler() {
+    let is_preempted = |departure: &str| {
+        let eviction = run(&format!(
+            "pool p guarantees=cpus:4 lend
+             pool q
+             agent n1 cpus=4
+             framework f pool=q
+             task borrower framework=f cpus=4 restart=Always
+             run borrower
+             framework e pool=p external suppressed
+             task t framework=e cpus=4
+             lease e
+             {departure}
+             pass 2000
+             pass 2000
+             show status kind=tasks name=borrower fields=eviction"
+        ));
+        eviction.unwrap().trim() != "null"
+    };
+    assert!(is_preempted("framework e pool=p external"));
+    for departure in DEPARTURES {
+        assert!(!is_preempted(departure), "{departure}");
+    }
+}

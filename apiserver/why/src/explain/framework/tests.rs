@@ -123,3 +123,22 @@ fn a_lost_scheduler_is_the_only_obstacle() {
     );
     assert!(health::of_framework(&lost.framework.status.unwrap()).is_problem());
 }
+
+#[test]
+fn a_stopped_scheduler_threatens_no_teardown() {
+    let released = json!({
+        "type": "SchedulerReleased", "status": "True", "reason": "Stopped", "message": "its scheduler was stopped",
+    });
+    let status =
+        json!({ "conditions": [released], "schedulerLostAt": "2030-01-01T00:00:00.000000Z" });
+    let mut stopped = external(&Value::Null, &status);
+    stopped.framework.spec.failover_teardown = true;
+    assert_eq!(
+        stopped.obstacles(),
+        [
+            "framework/f has no scheduler since 2030-01-01T00:00:00Z: its scheduler was stopped, \
+             and no other has taken lease/scheduler-f",
+            "its running tasks continue, and the others wait for a scheduler",
+        ]
+    );
+}
