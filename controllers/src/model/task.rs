@@ -36,6 +36,8 @@ pub struct CachedTask {
     pub queued_us: i64,
     /// Higher values go first in a `Priority` queue.
     pub priority: i32,
+    /// Of its framework's tasks with equal priority, the one with the lowest is preempted first.
+    pub preemption_cost: i32,
     /// Whether the task waits instead of preempting.
     pub never_preempts: bool,
     /// The agent that its external scheduler has chosen. Set only while the task is pending.

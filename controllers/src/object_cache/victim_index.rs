@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{ObjectCache, ObjectDelta};
-use crate::model::{CachedTask, InternedMap, ObjectName};
+use crate::model::{CachedTask, InternedMap, ObjectKey, ObjectName};
 
 /// The order in which tasks are preempted: revocable tasks first, then by ascending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +30,8 @@ impl VictimRank {
 #[derive(Debug, Default)]
 pub(super) struct VictimIndex {
     agents: BTreeMap<VictimRank, InternedMap<ObjectName, u32>>,
+    /// The number of each framework's active tasks that have a preemption cost.
+    with_costs: BTreeMap<ObjectKey, usize>,
     changes: u64,
 }
 
@@ -39,6 +41,11 @@ impl ObjectCache {
     pub(crate) fn by_rank(&self) -> impl Iterator<Item = (VictimRank, &ObjectName)> {
         let ranks = self.ranks.agents.iter();
         ranks.flat_map(|(rank, agents)| agents.iter().map(move |(agent, _)| (*rank, agent)))
+    }
+
+    /// Whether any active task of the framework has a preemption cost.
+    pub(crate) fn has_preemption_costs(&self, framework: &ObjectKey) -> bool {
+        self.ranks.with_costs.contains_key(framework)
     }
 
     /// Whether any revocable task is active.
@@ -59,6 +66,8 @@ impl ObjectCache {
 
 impl VictimIndex {
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
+        self.count_costs(delta);
+
         let rank_and_agent = |task: &CachedTask| {
             if !task.is_active() {
                 return None;
@@ -78,6 +87,21 @@ impl VictimIndex {
         if let Some((rank, agent)) = new {
             let agents = self.agents.entry(rank).or_default();
             *agents.get_or_insert_with(&agent, || 0) += 1;
+        }
+    }
+
+    fn count_costs(&mut self, delta: &ObjectDelta<CachedTask>) {
+        let has_cost = |task: &&CachedTask| task.preemption_cost != 0 && task.is_active();
+        if let Some(new) = delta.new.as_deref().filter(has_cost) {
+            *self.with_costs.entry(new.framework.clone()).or_default() += 1;
+        }
+        if let Some(old) = delta.old.as_deref().filter(has_cost)
+            && let Some(count) = self.with_costs.get_mut(&old.framework)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.with_costs.remove(&old.framework);
+            }
         }
     }
 

@@ -23,9 +23,12 @@ pub(super) struct EvictionCost {
     pub(super) rank: VictimRank,
     /// False if all tasks are beyond the minimum of their PodGroups.
     pub(super) is_essential: bool,
+    /// The highest rank and preemption cost among the tasks of the one framework whose costs apply.
+    pub(super) stated: Option<(VictimRank, i32)>,
     non_revocable: usize,
     pub(super) count: usize,
     priority_sum: i64,
+    stated_sum: i64,
     non_restarting: usize,
     /// When the oldest task was created.
     created: Reverse<UnixMillis>,
@@ -39,6 +42,8 @@ impl EvictionCost {
                 priority: i32::MIN,
             },
             is_essential: true,
+            stated: None,
+            stated_sum: 0,
             non_revocable: 0,
             count: 0,
             priority_sum: 0,
@@ -47,13 +52,13 @@ impl EvictionCost {
         };
         tasks.into_iter().fold(none, |sum, task| Self {
             rank: sum.rank.max(VictimRank::from_task(task)),
-            is_essential: true,
             non_revocable: sum.non_revocable
                 + usize::from(VictimRank::from_task(task).non_revocable),
             count: sum.count + 1,
             priority_sum: sum.priority_sum + i64::from(task.priority),
             non_restarting: sum.non_restarting + usize::from(!task.restarts),
             created: sum.created.max(Reverse(task.meta.created_at)),
+            ..none
         })
     }
 
@@ -61,12 +66,18 @@ impl EvictionCost {
         groups: impl IntoIterator<Item = &'g VictimGroup<'a>>,
     ) -> Self {
         let mut is_essential = false;
-        let groups = groups
-            .into_iter()
-            .inspect(|group| is_essential |= group.cost.is_essential);
+        let mut stated = None;
+        let mut stated_sum = 0;
+        let groups = groups.into_iter().inspect(|group| {
+            is_essential |= group.cost.is_essential;
+            stated = stated.max(group.cost.stated);
+            stated_sum += group.cost.stated.map_or(0, |(_, cost)| i64::from(cost));
+        });
         let cost = Self::from_tasks(groups.flat_map(|group| group.tasks.iter().copied()));
         Self {
             is_essential,
+            stated,
+            stated_sum,
             ..cost
         }
     }
@@ -105,7 +116,9 @@ impl<'a> VictimSelector<'_, 'a> {
         all.truncate(GROUPS_MAX);
         let mut count = 0;
         all.chunk_by(|a, b| {
-            a.cost.rank == b.cost.rank && a.cost.is_essential == b.cost.is_essential
+            a.cost.rank == b.cost.rank
+                && a.cost.is_essential == b.cost.is_essential
+                && a.cost.stated == b.cost.stated
         })
         .find_map(|same_rank| {
             count += same_rank.len();
@@ -194,7 +207,10 @@ impl<'a> VictimSelector<'_, 'a> {
             }
             chosen.push(group);
             let size = |set: &[&VictimGroup<'a>]| (cost(set).non_revocable, cost(set).count);
-            if best.as_ref().is_none_or(|best| size(chosen) < size(best)) {
+            let is_better = best.as_ref().is_none_or(|best| {
+                size(chosen) < size(best) && cost(chosen).stated <= cost(best).stated
+            });
+            if is_better {
                 if !self.is_enough(chosen) {
                     self.improve(rest.get(at + 1..).unwrap_or_default(), chosen, best, tried);
                 } else if (self.is_allowed)(chosen) {

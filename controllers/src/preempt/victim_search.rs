@@ -3,6 +3,7 @@
 
 mod agents;
 mod anti_affinity;
+mod stated_costs;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
+use self::stated_costs::VictimExchange;
 use super::PreemptionContext;
 use super::candidate::{EvictionCost, VictimGroup, VictimSelector};
 use super::victim_policy::{LostByPool, VictimPolicy, add_lost};
@@ -93,6 +95,8 @@ pub(super) struct VictimSearch<'a> {
     leaving: &'a Leaving<'a>,
     /// The offers that count as rescinded, ordered by agent. `shares` is without them.
     offers: Vec<&'a TrackedOffer>,
+    /// Set while the search is repeated with the preemption costs of one framework.
+    exchange: Option<VictimExchange<'a>>,
     /// The reason to give if the search fails: the most specific obstacle so far.
     obstacle: RefCell<NoVictims>,
 }
@@ -160,6 +164,7 @@ impl<'a> VictimSearch<'a> {
             ignores_budgets: false,
             leaving,
             offers,
+            exchange: None,
             obstacle: RefCell::new(NoVictims::NoneEligible),
         }
     }
@@ -195,6 +200,7 @@ impl<'a> VictimSearch<'a> {
             Some(end) => NoVictims::MinimumRunTime(end),
             None => self.obstacle.borrow().clone(),
         })?;
+        let draft = self.apply_stated_costs(&start, &members, draft);
         let is_limited = !self
             .shares
             .limit_excess(&self.policy.pool.name, &self.policy.total)
@@ -345,7 +351,9 @@ impl<'a> VictimSearch<'a> {
     /// Returns the agents that may have victims, those with the least important task first.
     fn agents_with_victims(&self) -> impl Iterator<Item = &'a ObjectName> {
         let policy = self.policy;
-        let may_evict = self.budgets.is_some();
+        // An exchange lists its own agents.
+        let may_evict = self.budgets.is_some() && self.exchange.is_none();
+        let listed = self.exchange.iter().flat_map(VictimExchange::agents);
         let mut seen = BTreeSet::new();
         let ranked = self
             .cache
@@ -356,6 +364,7 @@ impl<'a> VictimSearch<'a> {
         overrun
             .filter_map(|(_, task)| task.agent.as_ref())
             .chain(ranked.map(|(_, agent)| agent))
+            .chain(listed)
             .filter(move |agent| seen.insert(*agent))
     }
 
@@ -397,6 +406,12 @@ impl<'a> VictimSearch<'a> {
                 tasks,
             };
             group.cost.is_essential = is_essential;
+            if let Some(exchange) = &self.exchange {
+                if !exchange.allows(&group) {
+                    return None;
+                }
+                group.cost.stated = exchange.stated_cost(&group);
+            }
             (group.tasks.iter().all(runs)
                 && self.policy.cause(&group, shortage, &draft.lost).is_some())
             .then_some(group)

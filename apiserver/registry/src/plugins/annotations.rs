@@ -1,9 +1,9 @@
-//! Warns of Stoa's annotations in places where nothing reads them.
+//! Warns of Stoa's annotations in places where nothing reads them, and of a preemption cost that is ignored.
 
 use manifests::dependency::RequiredEnd;
 use manifests::kinds::namespace_uid::UID_ANNOTATION;
 use manifests::kinds::pool::POOLS_ANNOTATION;
-use manifests::kinds::{GROUP, PodGang, PodSettings};
+use manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use manifests::workload::{
     ARRAY_ANNOTATION, INDEXES_ANNOTATION, JobCancellation, RERUN_ANNOTATION,
@@ -33,6 +33,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         PodGang::REQUIRED_TOPOLOGY_ANNOTATION | PodGang::PREFERRED_TOPOLOGY_ANNOTATION => {
             &["Pod", "Job", "Task"]
         }
+        PREEMPTION_COST_ANNOTATION => &["Pod", "Task"],
         PodGang::JOB_ANNOTATION
         | INDEXES_ANNOTATION
         | RERUN_ANNOTATION
@@ -72,15 +73,27 @@ fn warnings(object: &Value, pod_template: Option<&str>) -> Vec<String> {
             .split_terminator('.')
             .fold(object, |outer, field| &outer[field]);
         let annotations = owner["metadata"]["annotations"].as_object();
-        for (key, _) in annotations.into_iter().flatten() {
+        for (key, value) in annotations.into_iter().flatten() {
             if let Some(advice) = advice(key, kind, &places) {
                 warnings.push(format!(
                     "annotation {key} has no effect on a {kind}: {advice}"
+                ));
+            } else if key == PREEMPTION_COST_ANNOTATION && !is_cost(value) {
+                warnings.push(format!(
+                    "annotation {key} is ignored: it must be an integer from {} to {}",
+                    i32::MIN,
+                    i32::MAX
                 ));
             }
         }
     }
     warnings
+}
+
+fn is_cost(value: &Value) -> bool {
+    value
+        .as_str()
+        .is_some_and(|text| text.parse::<i32>().is_ok())
 }
 
 /// Says where the annotation belongs, unless that is this kind. `places` has the kind and path of the
@@ -106,6 +119,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_preemption_cost_that_is_no_integer_gets_a_warning() {
+        for (cost, count) in [("-5", 0), ("high", 1), ("1.5", 1), ("3000000000", 1)] {
+            let metadata = json!({"annotations": {PREEMPTION_COST_ANNOTATION: cost}});
+            let task = json!({"kind": "Task", "metadata": metadata});
+            assert_eq!(warnings(&task, None).len(), count, "{cost}");
+        }
+    }
 
     #[test]
     fn a_misplaced_annotation_gets_its_right_place() {

@@ -14,6 +14,7 @@ use manifests::lifecycle;
 use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::{ResourceList, Resources};
 
+use super::disruption::preemption_cost;
 use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
 use crate::model::{
     Cacheable, CachedChoice, CachedPodSettings, CachedRunTerms, CachedTask, Dependant,
@@ -304,6 +305,7 @@ impl CachedTask {
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
             choice: choice(status),
             is_guess: false,
+            preemption_cost: preemption_cost(&kind.metadata),
             allows_consolidation: allows_consolidation(&kind.metadata),
             executor: executor(&key, spec),
             requeued_by: requeue_cause(status),

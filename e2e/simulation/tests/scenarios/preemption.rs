@@ -1,6 +1,7 @@
 //! Preemption: which tasks are evicted, and what happens to victim and preemptor.
 
 use controllers::model::ObjectKey;
+use manifests::kinds::PREEMPTION_COST_ANNOTATION;
 use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
 use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
@@ -378,5 +379,105 @@ fn an_anti_affinity_evicts_only_lower_priorities_of_one_agent() {
             &format!("{URGENT} apart=app:a@rack"),
             expected,
         );
+    }
+}
+
+/// Returns the victims of `urgent`, after the running tasks have got these preemption costs.
+#[track_caller]
+fn victims_with_costs(before: &str, costs: &[(&str, &str)], urgent: &str) -> String {
+    let mut stage = PreemptionFixture::new(&format!(
+        "pool p preempts\nframework f pool=p\nframework g pool=p\n{before}"
+    ));
+    for (name, cost) in costs {
+        let patch = json!({ "metadata": { "annotations": { PREEMPTION_COST_ANNOTATION: cost } } });
+        let key = ObjectKey::new("default", name);
+        stage.sim.server.patch("tasks", &key, &patch).unwrap();
+    }
+    stage.play("pass 1000");
+    for (key, task) in stage.tasks() {
+        assert_eq!(task["status"]["state"], "Running", "{key}");
+        assert!(!should_stop(&task), "{key}");
+    }
+    stage.play(&format!("{urgent}\npass 2000"));
+    stage.stopping()
+}
+
+#[test]
+fn a_frameworks_cheapest_tasks_are_preempted_first() {
+    for agents in [
+        "agent n1 cpus=6",
+        "agent n1 cpus=2\nagent n2 cpus=2\nagent n3 cpus=2",
+    ] {
+        let before = format!("{agents}\ntask t count=3 framework=f cpus=2");
+        for name in ["t-1", "t-2", "t-3"] {
+            assert_eq!(victims_with_costs(&before, &[(name, "-1")], URGENT), name);
+        }
+        let costs = [("t-1", "9"), ("t-2", "high"), ("t-3", "1")];
+        assert_eq!(victims_with_costs(&before, &costs, URGENT), "t-2");
+        let gang = "group urgent framework=f size=2 cpus=2 priority=9";
+        assert_eq!(victims_with_costs(&before, &costs, gang), "t-2 t-3");
+    }
+}
+
+#[test]
+fn the_cheapest_task_is_found_among_many_agents() {
+    let agents: String = (1..=70)
+        .map(|n| format!("agent n{n:02} cpus=2\n"))
+        .collect();
+    let before = format!("{agents}task t count=70 framework=f cpus=2");
+    assert_eq!(victims_with_costs(&before, &[("t-9", "-1")], URGENT), "t-9");
+}
+
+#[test]
+fn a_priority_outweighs_a_preemption_cost() {
+    let before = "agent n1 cpus=4
+         task low framework=f cpus=2 priority=1
+         task high framework=f cpus=2 priority=2";
+    let costs = [("low", "100"), ("high", "-100")];
+    assert_eq!(victims_with_costs(before, &costs, URGENT), "low");
+}
+
+#[test]
+fn a_gang_has_the_highest_preemption_cost_of_its_members() {
+    let before = "agent n1 cpus=4
+         task single framework=f cpus=2
+         group gang framework=f size=2 cpus=1";
+    for (member, victims) in [("4", "gang-1 gang-2"), ("6", "single")] {
+        let costs = [("single", "5"), ("gang-2", member)];
+        assert_eq!(victims_with_costs(before, &costs, URGENT), victims);
+    }
+}
+
+#[test]
+fn preemption_costs_do_not_decide_which_framework_loses_a_task() {
+    for agents in [
+        "agent n1 cpus=6",
+        "agent n1 cpus=2\nagent n2 cpus=2\nagent n3 cpus=2",
+    ] {
+        // The youngest task is the victim. That is first one of `f`, and then that of `g`.
+        let old = format!("{agents}\ntask old framework=f cpus=2\npass 5000");
+        let [own, other] = [
+            "task own framework=f cpus=2",
+            "task other framework=g cpus=2",
+        ];
+        let costs = [("own", "100"), ("old", "50"), ("other", "-100")];
+        let before = format!("{old}\n{other}\npass 5000\n{own}");
+        assert_eq!(victims_with_costs(&before, &[], URGENT), "own");
+        assert_eq!(victims_with_costs(&before, &costs, URGENT), "old");
+
+        let costs = [("own", "-100"), ("other", "100")];
+        let before = format!("{old}\n{own}\npass 5000\n{other}");
+        assert_eq!(victims_with_costs(&before, &costs, URGENT), "other");
+    }
+}
+
+#[test]
+fn a_reservation_evicts_a_frameworks_cheapest_task() {
+    let before = "pool a
+         agent n1 cpus=4
+         task t count=2 framework=f cpus=2 revocable restart=OnFailure";
+    let start = "reservation r pool=a cpus=2 starts=1100 expires=1200\npass 1000\npass 93000";
+    for name in ["t-1", "t-2"] {
+        assert_eq!(victims_with_costs(before, &[(name, "-1")], start), name);
     }
 }

@@ -4,6 +4,7 @@
 //! Disruption budgets do not apply. These tasks entered the capacity after it was booked.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use manifests::duration::Span;
@@ -13,7 +14,10 @@ use manifests::resources::Resources;
 use super::fit::BookingFit;
 use super::handover::StayingTask;
 use crate::evict::{EvictionCause, evicted_together};
-use crate::model::{CachedAgent, CachedReservation, CachedTask, OFFER_LEAD, Period, sum_scalars};
+use crate::model::{
+    CachedAgent, CachedReservation, CachedTask, OFFER_LEAD, ObjectKey, Period, sum_scalars,
+};
+use crate::object_cache::VictimRank;
 use crate::reconcile::pending_evictions::PendingEvictions;
 use crate::reconcile::reservations::agent_fit::is_foreign;
 use crate::reconcile::{ReconcileContext, ReconcileResult};
@@ -88,7 +92,7 @@ fn in_the_way<'a>(
     let reserved = fit.reserved_at_start(agent);
     let reserved = reserved.iter().map(|booking| &booking.resources);
     let needed = sum_scalars(reserved.chain(tasks.iter().map(|staying| &staying.unreserved)));
-    let mut shortage = needed.saturating_sub(&fit.capacity(agent));
+    let shortage = needed.saturating_sub(&fit.capacity(agent));
     tasks.sort_by_key(|StayingTask { task, .. }| {
         let framework = cache.frameworks.get(&task.framework);
         let is_external =
@@ -103,25 +107,76 @@ fn in_the_way<'a>(
             Reverse(task.started_at),
         )
     });
-    tasks.retain(
-        |StayingTask {
-             task, unreserved, ..
-         }| {
-            let less = shortage.saturating_sub(unreserved);
-            let taken_ports = unreserved
-                .ports()
-                .intersection(reservation.resources.ports());
+    let select = |order: &[&StayingTask<'a>]| {
+        let mut shortage = shortage.clone();
+        let mut victims = Vec::new();
+        for staying in order {
+            let task = staying.task;
+            let less = shortage.saturating_sub(&staying.unreserved);
+            let ports = staying.unreserved.ports();
+            let taken_ports = ports.intersection(reservation.resources.ports());
             let is_victim = fit.may_evict(task, planned)
                 && (less != shortage
                     || !taken_ports.is_empty()
                     || reservation.exclusive && is_foreign(cache, reservation, task));
             if is_victim {
                 shortage = less;
+                victims.push(task);
             }
-            is_victim
-        },
-    );
-    tasks.into_iter().map(|staying| staying.task).collect()
+        }
+        victims
+    };
+
+    let mut order = Vec::from_iter(&tasks);
+    let mut victims = select(&order);
+    let frameworks: BTreeSet<ObjectKey> = victims
+        .iter()
+        .map(|task| task.framework.clone())
+        .filter(|framework| cache.has_preemption_costs(framework))
+        .collect();
+    for framework in frameworks {
+        let exchanged = by_preemption_cost(fit, &order, &framework);
+        let other = select(&exchanged);
+        // A framework's costs must not make another framework lose a task.
+        let is_victim = |task: &CachedTask| victims.iter().any(|victim| victim.key == task.key);
+        if other
+            .iter()
+            .all(|task| task.framework == framework || is_victim(task))
+        {
+            order = exchanged;
+            victims = other;
+        }
+    }
+    victims
+}
+
+/// Lets the framework's tasks of equal priority exchange their places, so that the cheapest come first.
+fn by_preemption_cost<'s, 'a>(
+    fit: &BookingFit<'_>,
+    order: &[&'s StayingTask<'a>],
+    framework: &ObjectKey,
+) -> Vec<&'s StayingTask<'a>> {
+    let mut places = BTreeMap::<_, Vec<usize>>::new();
+    for (place, StayingTask { task, .. }) in order.iter().enumerate() {
+        if task.framework == *framework && !task.is_stopping() {
+            let class = (is_too_late(fit, task), VictimRank::from_task(task));
+            places.entry(class).or_default().push(place);
+        }
+    }
+
+    let gang_cost = |task: &Arc<CachedTask>| {
+        let gang = evicted_together(fit.cluster.cache, task);
+        gang.iter().map(|member| member.preemption_cost).max()
+    };
+    let mut exchanged = order.to_vec();
+    for places in places.values() {
+        let mut tasks: Vec<_> = places.iter().map(|place| order[*place]).collect();
+        tasks.sort_by_cached_key(|staying| gang_cost(staying.task));
+        for (place, staying) in places.iter().zip(tasks) {
+            exchanged[*place] = staying;
+        }
+    }
+    exchanged
 }
 
 /// Whether the task's grace period may last beyond the start, so that a quicker task should go instead.
