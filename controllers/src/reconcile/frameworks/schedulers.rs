@@ -127,7 +127,7 @@ impl SchedulerLeases {
 
     /// Returns the Lease of an external framework's scheduler.
     pub(super) fn of(&self, framework: &CachedFramework) -> Option<HeldSchedulerLease> {
-        if framework.scheduler != Scheduler::External {
+        if framework.scheduler != Scheduler::External || framework.is_mesos {
             return None;
         }
         let lease = self.held.get(&framework.key).copied();
