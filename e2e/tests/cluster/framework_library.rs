@@ -2,6 +2,8 @@
 //!
 //! `STOA_TASKS` sets the number of tasks, and `STOA_SCHEDULER` another build of the example.
 
+mod in_process;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;

@@ -12,6 +12,7 @@ use manifests::kinds::{
 };
 
 use crate::unit::GangColocation;
+use crate::watched::WatchedObjects;
 use crate::{AcceptRefusal, RefusalCause, TaskState, TaskUnit};
 
 /// The objects by name.
@@ -23,15 +24,17 @@ pub(crate) struct FrameworkCache {
     pub(crate) groups: Reflector<TaskGroup, String>,
     pub(crate) reservations: Reflector<Reservation, String>,
     pub(crate) volumes: Reflector<VolumeObject, String>,
+    pub(crate) watched: WatchedObjects,
 }
 
 impl FrameworkCache {
-    pub(crate) const fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.offers.is_synced()
             && self.tasks.is_synced()
             && self.groups.is_synced()
             && self.reservations.is_synced()
             && self.volumes.is_synced()
+            && self.watched.is_synced()
     }
 
     /// Returns the units of the pending tasks, oldest first.

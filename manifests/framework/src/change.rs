@@ -2,7 +2,9 @@
 
 use kube::{Resource, ResourceExt};
 use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{Conversion, Framework, OfferSpec, Reservation, Task, VolumeObject};
+use manifests::kinds::{
+    Conversion, Framework, OfferSpec, Reservation, Task, TaskGroup, VolumeObject,
+};
 use manifests::resources::{DISK, Resources};
 use serde_json::json;
 
@@ -18,6 +20,8 @@ pub enum FrameworkObject {
     Volume(Box<VolumeObject>),
     /// A reservation. It is deleted with the Framework.
     Reservation(Box<Reservation>),
+    /// A gang. Its tasks become pending as one unit, and are preempted together.
+    Group(Box<TaskGroup>),
 }
 
 #[derive(Clone, Debug)]
@@ -44,6 +48,12 @@ impl From<Reservation> for FrameworkObject {
     }
 }
 
+impl From<TaskGroup> for FrameworkObject {
+    fn from(group: TaskGroup) -> Self {
+        Self::Group(group.into())
+    }
+}
+
 impl FrameworkObject {
     /// Returns the object's name.
     #[must_use]
@@ -52,6 +62,7 @@ impl FrameworkObject {
             Self::Task(it) => it.name_any(),
             Self::Volume(it) => it.name_any(),
             Self::Reservation(it) => it.name_any(),
+            Self::Group(it) => it.name_any(),
         }
     }
 
@@ -67,6 +78,10 @@ impl FrameworkObject {
                     verb,
                     json!(it),
                 )
+            }
+            Self::Group(it) => {
+                set_if_empty(&mut it.spec.framework, &framework.name_any());
+                operation::<TaskGroup>(&namespace, &it.name_any(), verb, json!(it))
             }
             Self::Volume(it) => {
                 set_if_empty(&mut it.spec.pool, &framework.spec.pool);
@@ -115,7 +130,8 @@ impl RoundChange {
         let (kind, name) = match self {
             Self::Create(FrameworkObject::Volume(it)) => ("Volume", it.name_any()),
             Self::Create(FrameworkObject::Reservation(it)) => ("Reservation", it.name_any()),
-            Self::Create(FrameworkObject::Task(_)) | Self::Delete(_) => return None,
+            Self::Create(FrameworkObject::Task(_) | FrameworkObject::Group(_))
+            | Self::Delete(_) => return None,
         };
         Some(Conversion {
             kind: kind.to_owned(),
@@ -178,7 +194,8 @@ impl LaunchChanges {
                     let selector = &mut it.spec.agent_selector.match_attributes;
                     selector.insert("agent".to_owned(), offer.agent.clone());
                 }
-                RoundChange::Create(FrameworkObject::Task(_)) | RoundChange::Delete(_) => {}
+                RoundChange::Create(FrameworkObject::Task(_) | FrameworkObject::Group(_))
+                | RoundChange::Delete(_) => {}
             }
         }
         // A Volume needs its reservation.

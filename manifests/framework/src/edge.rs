@@ -3,7 +3,9 @@
 
 mod lease;
 mod signals;
+mod watches;
 
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
 
 use client::edge::failover::{self, ServerEndpoint};
@@ -14,20 +16,22 @@ use client::{
     Api, ApiRequestError, Backoff, ListWatchUpdate, ObjectWatcher, TransactionOutcome, kubeconfig,
 };
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use jiff::Timestamp;
 use kube::config::{InferConfigError, Kubeconfig};
 use kube::{Client, Config, Resource};
 use manifests::accept::PlacementScores;
 use manifests::bundle::Transaction;
 use manifests::codec::{self, JsonFields};
+use manifests::kinds::framework::ReleaseReason;
 use manifests::kinds::{self, Framework};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lease::{BLOCKING_MAX, SchedulerLease};
-use crate::FrameworkScheduler;
 use crate::request::DriverRequest;
 use crate::session::DriverSession;
+use crate::watched::WatchedKind;
+use crate::{FrameworkScheduler, WatchableObject};
 
 const BACKOFF: Backoff = Backoff::exponential(50, 2_000);
 
@@ -55,6 +59,7 @@ pub struct Driver {
     client: Client,
     namespace: String,
     framework: String,
+    watched: Vec<WatchedKind>,
 }
 
 /// Why a driver cannot go on. Once it has started, it waits out any outage of the servers.
@@ -73,6 +78,9 @@ pub enum DriverError {
     /// The Framework was torn down, for example after its `failoverTimeout`.
     #[error("the Framework {0} has ended: delete it and create it again")]
     Ended(String),
+    /// The cluster does not have a kind that is [watched](Driver::watch).
+    #[error("cannot watch {0}: create its CustomResourceDefinition")]
+    NoKind(String, #[source] ApiRequestError),
     /// No server responded at the start, or one refused a credential or a permission.
     #[error(transparent)]
     Api(#[from] ApiRequestError),
@@ -113,6 +121,7 @@ impl Driver {
         Self {
             namespace: client.default_namespace().to_owned(),
             framework: framework.to_owned(),
+            watched: Vec::new(),
             client,
         }
     }
@@ -126,14 +135,25 @@ impl Driver {
         }
     }
 
+    /// Also watches the objects of this kind in the Framework's namespace, such as ConfigMaps or a custom
+    /// resource. [`Round::objects`](crate::Round::objects) shows them, and a change starts a round.
+    #[must_use]
+    pub fn watch<K: WatchableObject>(mut self) -> Self {
+        let kind = WatchedKind::of::<K>();
+        self.watched.retain(|other| other.id != kind.id);
+        self.watched.push(kind);
+        self
+    }
+
     /// Calls the scheduler until it [finishes](crate::Round::finish), whenever this instance holds the Lease
-    /// `scheduler-FRAMEWORK`. Another instance takes that over 15 seconds after its holder was killed.
+    /// `scheduler-FRAMEWORK`. Another instance takes that over 15 seconds after its holder was killed or
+    /// began to hang, and at once after an error or a panic. Without another, the scheduler shows as lost.
     ///
     /// On SIGTERM or SIGINT it releases the Lease, so that another instance takes over at once, and then the process
     /// exits with 128 plus the signal's number. A program that handles the signal itself uses [`Self::run_until`].
     ///
     /// # Errors
-    /// The Framework is missing, ended or not external, or a permission is missing.
+    /// The Framework is missing, ended or not external, a permission is missing, or a watched kind does not exist.
     pub fn run<'a>(
         &'a self,
         scheduler: &'a mut (dyn FrameworkScheduler + Send),
@@ -157,17 +177,22 @@ impl Driver {
         Box::pin(async move {
             let framework = self.read_framework(START_TIMEOUT).await?;
             let mut lease = SchedulerLease::new(&self.client, &framework);
-            let ended = tokio::select! {
+            let serving = Box::pin(self.serve_while_active(scheduler, &mut lease));
+            // The panic continues once the Lease is released, and nothing calls the scheduler before.
+            let (reason, ended) = tokio::select! {
                 biased;
-                () = stop => Ok(()),
-                ended = Box::pin(self.serve_while_active(scheduler, &mut lease)) => ended,
+                () = stop => (ReleaseReason::Stopped, Ok(Ok(()))),
+                ended = AssertUnwindSafe(serving).catch_unwind() => match ended {
+                    Ok(Ok(())) => (ReleaseReason::Finished, ended),
+                    Ok(Err(_)) | Err(_) => (ReleaseReason::Failed, ended),
+                },
             };
             if lease.is_held() {
                 let handover = DriverSession::new(&framework).handover();
                 let _may_fail = timeout(HANDOVER_TIMEOUT, self.submit(&handover)).await;
             }
-            lease.release().await;
-            ended
+            lease.release(reason).await;
+            ended.unwrap_or_else(|panic| resume_unwind(panic))
         })
     }
 
@@ -184,7 +209,8 @@ impl Driver {
                 () = lease.hold() => {}
                 ended = Box::pin(self.serve(scheduler)) => return ended,
             }
-            lease.release().await;
+            // The cause may be an outage, which must not start a teardown.
+            lease.release(ReleaseReason::Stopped).await;
             scheduler.on_warning("cannot renew the Lease; this instance is no longer active");
             lease.restart(&self.read_framework(Duration::MAX).await?);
         }
@@ -233,6 +259,10 @@ impl Driver {
         let mut reservations = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
         let mut volumes = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
         let mut may_read_volumes = true;
+        let mut others = watches::watch_all(&self.client, &self.namespace, &self.watched);
+        for kind in &self.watched {
+            session.await_list(*kind);
+        }
         let mut due = Instant::now();
         let mut delay = BATCH_DELAY;
         while !session.is_finished {
@@ -250,6 +280,11 @@ impl Driver {
                         Ok(())
                     }
                     next => next.map(|it| session.on_volume(&it)),
+                },
+                Some((kind, next)) = others.next() => match next {
+                    // Without its first list there would be no rounds, and nobody would notice.
+                    Err(error) if error.is_not_found() => return Err(DriverError::NoKind((kind.plural)(), error)),
+                    next => next.map(|update| session.on_watched(kind, &update, scheduler)),
                 },
                 () = sleep_until(due) => {
                     // The watches catch up after a long round.
@@ -288,6 +323,8 @@ impl Driver {
             scheduler.on_warning(&format!(
                 "a round took {} s; after {} s it may outlast its Lease and its offers, and launch nothing",
                 session.round_time.as_secs(), BLOCKING_MAX.as_secs()));
+            // Another instance may be active by now. Then the Lease's deadline cancels the requests.
+            tokio::task::yield_now().await;
         }
         while !requests.is_empty() {
             requests = self.send(requests, session, scheduler).await;

@@ -50,6 +50,8 @@ pub mod testing;
 
 mod cache;
 
+mod watched;
+
 mod request;
 
 mod session;
@@ -66,11 +68,13 @@ pub use manifests::{kinds, resources};
 pub use offer::AgentOffer;
 pub use round::Round;
 pub use unit::TaskUnit;
-pub use {jiff, serde_json};
+pub use watched::WatchableObject;
+pub use {jiff, k8s_openapi, serde_json};
 #[doc(hidden)]
 pub use {request::DriverRequest, session::DriverSession};
 
-/// Decides which tasks of a framework run where. Its methods must not block.
+/// Decides which tasks of a framework run where. Its methods must not block: after 8 seconds the call counts
+/// as a hang, and another instance may take over.
 pub trait FrameworkScheduler {
     /// Called after any change, and twice a second. Decide from what the round shows: what an earlier
     /// round launched may have been refused, and another instance may have been active meanwhile.

@@ -1,5 +1,7 @@
 //! `Round`: what a scheduler sees and decides in one call.
 
+mod objects;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +32,8 @@ pub(crate) struct RoundDecisions {
     pub(crate) reservations: BTreeMap<String, Option<ReservationSpec>>,
     pub(crate) killed: BTreeSet<String>,
     pub(crate) changes: Vec<RoundChange>,
+    /// By task, those that differ from the stored ones.
+    pub(crate) preemption_costs: BTreeMap<String, i32>,
     /// The reason of each waiting task.
     pub(crate) waits: RefCell<BTreeMap<String, String>>,
     /// By task, the agent for which it is to wait. `None` withdraws its choice.
@@ -78,13 +82,14 @@ impl<'a> Round<'a> {
         self.cache.volumes.records().values()
     }
 
-    /// Creates a Task, Volume or Reservation, unless it exists. Its framework and pool default to the
+    /// Creates a Task, TaskGroup, Volume or Reservation, unless it exists. Its framework and pool default to the
     /// scheduler's. [`TaskUnit::create`] does it atomically with a launch.
     pub fn create(&mut self, object: impl Into<FrameworkObject>) {
         let object = object.into();
         let name = object.name();
         let exists = match object {
             FrameworkObject::Task(_) => self.task(&name).is_some(),
+            FrameworkObject::Group(_) => self.group(&name).is_some(),
             FrameworkObject::Volume(_) => self.volume(&name).is_some(),
             FrameworkObject::Reservation(_) => self.reservation(&name).is_some(),
         };

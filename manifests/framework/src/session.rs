@@ -4,6 +4,7 @@ mod choices;
 mod demand;
 mod outcomes;
 mod rounds;
+mod watched;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,7 +111,10 @@ impl DriverSession {
     pub fn on_group(&mut self, update: &ListWatchUpdate<TaskGroup>) {
         let own =
             |it: &TaskGroup| (it.spec.framework == self.framework.name_any()).then(|| it.clone());
-        self.cache.groups.apply_by(update, name, own);
+        for (changed, _) in self.cache.groups.apply_by(update, name, own) {
+            self.unobserved_changes
+                .remove(&(TaskGroup::plural(&()).into(), changed));
+        }
     }
 
     /// Applies a change of Reservations.

@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 
 use crate::change::RoundChange;
 use crate::session::DriverSession;
-use crate::{FrameworkObject, FrameworkScheduler, Round};
+use crate::{FrameworkObject, FrameworkScheduler, Round, WatchableObject};
 
 /// The name of the namespace, the framework and its pool.
 const DEFAULT: &str = "default";
@@ -61,6 +61,8 @@ pub struct RoundOutcome {
     pub choices: BTreeMap<String, Option<String>>,
     /// The killed tasks.
     pub killed: BTreeSet<String>,
+    /// The preemption costs that it has changed, by task.
+    pub preemption_costs: BTreeMap<String, i32>,
     /// The agents of the offers that were declined at once.
     pub declined: BTreeSet<String>,
     /// Whether the scheduler has requested offers.
@@ -113,11 +115,18 @@ impl RoundBuilder {
     }
 
     /// Adds a TaskGroup and its pending tasks.
-    pub fn group(mut self, name: &str, manifest: &str) -> Self {
-        let group: TaskGroup = complete(name, parse(manifest), &["framework"]);
+    pub fn group(self, name: &str, manifest: &str) -> Self {
+        self.object(complete::<TaskGroup>(name, parse(manifest), &["framework"]))
+    }
+
+    fn with_group(mut self, mut group: TaskGroup) -> Self {
+        let name = group.name_any();
+        if group.spec.framework.is_empty() {
+            DEFAULT.clone_into(&mut group.spec.framework);
+        }
         for member in &group.spec.tasks {
             let mut task = Task::new(&format!("{name}-{}", member.name), member.spec.clone());
-            task.spec.group = Some(name.to_owned());
+            task.spec.group = Some(name.clone());
             self = self.object(task);
         }
         self.session.on_group(&Item(stored(group)));
@@ -138,7 +147,15 @@ impl RoundBuilder {
         self.object(complete::<Reservation>(name, parse(manifest), &["pool"]))
     }
 
-    /// Adds or replaces an object, such as one that an earlier round has created.
+    /// Adds or replaces an object of a kind that the driver would [watch](crate::Driver::watch).
+    pub fn watched<K: WatchableObject>(mut self, name: &str, manifest: &str) -> Self {
+        let object: K = complete(name, parse(manifest), &[]);
+        self.session.insert_watched(stored(object));
+        self
+    }
+
+    /// Adds or replaces an object, such as one that an earlier round has created. A TaskGroup comes with its
+    /// pending tasks.
     pub fn object(mut self, object: impl Into<FrameworkObject>) -> Self {
         struct NoScheduler;
         impl FrameworkScheduler for NoScheduler {
@@ -149,6 +166,7 @@ impl RoundBuilder {
                 check_resources(&it.spec.resources);
                 self.session.on_task(&Item(stored(*it)), &mut NoScheduler);
             }
+            FrameworkObject::Group(it) => return self.with_group(*it),
             FrameworkObject::Volume(it) => self.session.on_volume(&Item(stored(*it))),
             FrameworkObject::Reservation(it) => self.session.on_reservation(&Item(stored(*it))),
         }
@@ -180,6 +198,7 @@ impl RoundOutcome {
             waiting: decisions.waits.into_inner(),
             choices: decisions.choices.into_inner(),
             killed: decisions.killed,
+            preemption_costs: decisions.preemption_costs,
             wants_offers: decisions.wants_offers,
             is_finished: decisions.is_finished,
             ..Self::default()

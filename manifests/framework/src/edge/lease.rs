@@ -1,7 +1,8 @@
 //! `SchedulerLease`: lets one instance of a scheduler act at a time.
 //!
 //! Clocks are never compared: a standby takes over when it has seen no change for [`DURATION`], and the
-//! holder has given up before that.
+//! holder has given up before that. The task that calls the scheduler also renews the Lease, so that of a
+//! scheduler that hangs expires.
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use kube::api::PostParams;
 use kube::core::ObjectMeta;
 use kube::{Client, Resource, ResourceExt};
 use manifests::kinds::Framework;
+use manifests::kinds::framework::{RELEASE_ANNOTATION, ReleaseReason};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// These three are client-go's defaults.
@@ -101,7 +103,7 @@ impl SchedulerLease {
             let deadline = self.held_until;
             let renewal = async {
                 sleep(RETRY_PERIOD).await;
-                self.write_if_held(true).await
+                self.write_if_held(None).await
             };
             if matches!(timeout_at(deadline, renewal).await, Ok(Ok(false)) | Err(_)) {
                 return;
@@ -110,8 +112,14 @@ impl SchedulerLease {
     }
 
     /// Lets another instance take over at once. After a failure, it waits for the lease's end.
-    pub(super) async fn release(&mut self) {
-        let _may_fail = timeout(RETRY_PERIOD, self.write_if_held(false)).await;
+    pub(super) async fn release(&mut self, reason: ReleaseReason) {
+        let release = async {
+            // A renewal that was cancelled may still commit.
+            while let Err(error) = self.write_if_held(Some(reason)).await
+                && error.code() == Some(409)
+            {}
+        };
+        let _may_fail = timeout(RETRY_PERIOD, release).await;
     }
 
     async fn try_acquire(&mut self) -> Result<bool, ApiRequestError> {
@@ -123,13 +131,16 @@ impl SchedulerLease {
         if since.elapsed() < DURATION && holder(&lease).is_some_and(|it| *it != self.holder) {
             return Ok(false);
         }
-        self.write(lease, true).await.map(|()| true)
+        self.write(lease, None).await.map(|()| true)
     }
 
-    async fn write_if_held(&mut self, keeps: bool) -> Result<bool, ApiRequestError> {
+    async fn write_if_held(
+        &mut self,
+        release: Option<ReleaseReason>,
+    ) -> Result<bool, ApiRequestError> {
         match self.read().await? {
             Some(lease) if holder(&lease) == Some(&self.holder) => {
-                self.write(lease, keeps).await.map(|()| true)
+                self.write(lease, release).await.map(|()| true)
             }
             Some(_) | None => Ok(false),
         }
@@ -139,12 +150,25 @@ impl SchedulerLease {
         Ok(self.api.get_opt(&self.initial.name_any()).await?)
     }
 
-    async fn write(&mut self, mut lease: Lease, keeps: bool) -> Result<(), ApiRequestError> {
+    /// Acquires or renews the lease, or releases it for a reason.
+    async fn write(
+        &mut self,
+        mut lease: Lease,
+        release: Option<ReleaseReason>,
+    ) -> Result<(), ApiRequestError> {
         let sent = Instant::now();
+        let renewed = MicroTime(Timestamp::now());
+        let annotations = lease.annotations_mut();
+        match release {
+            Some(reason) => {
+                annotations.insert(RELEASE_ANNOTATION.to_owned(), reason.annotation(&renewed))
+            }
+            None => annotations.remove(RELEASE_ANNOTATION),
+        };
         lease.spec = Some(LeaseSpec {
-            holder_identity: keeps.then(|| self.holder.clone()),
+            holder_identity: release.is_none().then(|| self.holder.clone()),
             lease_duration_seconds: DURATION.as_secs().try_into().ok(),
-            renew_time: Some(MicroTime(Timestamp::now())),
+            renew_time: Some(renewed),
             ..LeaseSpec::default()
         });
         let params = PostParams::default();
@@ -152,7 +176,10 @@ impl SchedulerLease {
             Some(_) => self.api.replace(&lease.name_any(), &params, &lease).await?,
             None => self.api.create(&params, &lease).await?,
         };
-        self.held_until = sent + RENEW_DEADLINE;
+        self.held_until = match release {
+            Some(_) => sent,
+            None => sent + RENEW_DEADLINE,
+        };
         Ok(())
     }
 }

@@ -382,3 +382,5 @@ fn a_refused_creation_is_not_repeated_in_every_round() {
     assert!(it.step(9).is_empty());
     assert_eq!(it.step(10), ["Create t"]);
 }
+
+mod objects;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
 use kube::{Resource, ResourceExt};
 use manifests::accept::WaitReasons;
 use manifests::bundle::TransactionVerb;
-use manifests::kinds::{Framework, Reservation, ReservationSpec, Task};
+use manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, Reservation, ReservationSpec, Task};
 use serde_json::{Value, json};
 
 use super::{DriverSession, REFUSAL_MEMORY, has_passed};
@@ -33,6 +34,10 @@ impl DriverSession {
         requests.extend(decisions.killed.iter().filter_map(|name| self.kill(name)));
         let changes = decisions.changes.iter();
         let changes = changes.map(|it| DriverRequest::of(it.operation(&self.framework)));
+        let costs = decisions.preemption_costs.iter();
+        let costs =
+            Vec::from_iter(costs.filter_map(|(name, cost)| self.set_preemption_cost(name, *cost)));
+        let changes = changes.chain(costs);
         // A full quota would otherwise refuse the same objects in every round.
         self.refused_writes
             .retain(|_, at| !has_passed(REFUSAL_MEMORY, *at, now));
@@ -120,6 +125,18 @@ impl DriverSession {
             verb,
             body,
         ))
+    }
+
+    fn set_preemption_cost(&self, name: &str, cost: i32) -> Option<DriverRequest> {
+        let task = self.cache.tasks.records().get(name)?;
+        let annotations = json!({PREEMPTION_COST_ANNOTATION: cost.to_string()});
+        let patch = |uid: &str| json!({"metadata": {"uid": uid, "annotations": annotations}});
+        let verb = TransactionVerb::Patch;
+        // The Task of a Pod has the annotations of that.
+        Some(match &task.spec.pod {
+            Some(pod) => DriverRequest::write::<Pod>(&self.namespace, name, verb, patch(&pod.uid)),
+            None => DriverRequest::write::<Task>(&self.namespace, name, verb, patch(&task.uid()?)),
+        })
     }
 
     fn kill(&self, name: &str) -> Option<DriverRequest> {
