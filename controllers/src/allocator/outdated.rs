@@ -95,7 +95,7 @@ pub(super) fn by_framework(
 
 /// Returns the offers to frameworks without a scheduler that another framework may want now.
 pub(super) fn unattended(offers: &OfferIndex, wanted_by: &CachedFramework) -> Vec<ObjectKey> {
-    let wants_offers = wanted_by.scheduler == Scheduler::External
+    let wants_offers = wanted_by.wants_grants()
         && !wanted_by.has_no_scheduler()
         && wanted_by.unsuppressed_pools().next().is_some();
     if !wants_offers {

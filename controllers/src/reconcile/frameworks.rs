@@ -5,7 +5,7 @@
 //! |---|---|
 //! | connected through a server whose Lease expired | mark it disconnected |
 //! | its scheduler released its own Lease with a reason | record that, and revive offers |
-//! | that Lease expired, or its holder failed, or stopped and has no successor | mark the scheduler as lost, and revive offers |
+//! | that Lease expired, or its holder failed, or stopped and has no successor | mark the scheduler as lost, revive offers, and withdraw its choices |
 //! | lost or released, but a scheduler without a Lease acts | delete the Lease, which ends the loss |
 //! | disconnected for too long, or lost with `failoverTeardown` unless it was stopped | terminate it |
 //! | terminated | kill its tasks; keep it as history until newer ones displace it |
@@ -56,6 +56,8 @@ pub(super) struct FrameworkReconciler {
     history: CompletedHistory,
     /// Terminated or deleted frameworks whose tasks still have to be looked up and cleaned up.
     ended: BTreeSet<ObjectKey>,
+    /// Frameworks with a lost scheduler whose choices still have to be looked up and withdrawn.
+    lost: BTreeSet<ObjectKey>,
     /// Terminated frameworks that exceed the history limit and must be deleted.
     displaced: BTreeSet<ObjectKey>,
     records: Vec<EventRecord>,
@@ -69,7 +71,10 @@ impl Reconciler for FrameworkReconciler {
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now: UnixMillis) {
         match change {
             CacheChange::Framework(delta) => self.observe_framework(delta, cache, now),
-            CacheChange::Task(delta) => self.observe_task(delta, cache),
+            CacheChange::Task(delta) => {
+                self.observe_choice(delta, cache, now);
+                self.observe_task(delta, cache);
+            }
             CacheChange::Lease(delta) => {
                 self.servers.observe(delta, now);
                 if let Some(framework) = self.schedulers.observe(delta, now) {
@@ -93,6 +98,7 @@ impl Reconciler for FrameworkReconciler {
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let cache = cluster.cache;
         self.sweep_terminated(cache);
+        self.sweep_lost(cache);
         let due_at = self.timers.next_wake().unwrap_or(now);
         if now.saturating_since(due_at) > SUSPEND_THRESHOLD {
             // The leader missed events while suspended, so restart the timeouts as a new leader
@@ -187,6 +193,9 @@ impl FrameworkReconciler {
         if new.has_ended() && old.is_none_or(|old| !old.has_ended()) {
             self.ended.insert(key.clone());
         }
+        if new.has_dead_scheduler() && old.is_none_or(|old| !old.has_dead_scheduler()) {
+            self.lost.insert(key.clone());
+        }
         let acknowledged = new.status.acknowledged_revision.unwrap_or_default();
         let settled = self.history.take_acknowledged(key, acknowledged);
         for task in settled.iter().filter_map(|key| cache.tasks.get(key)) {
@@ -215,6 +224,38 @@ impl FrameworkReconciler {
                 .observe_activity(framework, offer.meta.version, now)
         {
             self.frameworks.mark(key.clone());
+        }
+    }
+
+    /// Takes a new choice as a sign that the framework has a scheduler.
+    fn observe_choice(
+        &mut self,
+        delta: &ObjectDelta<CachedTask>,
+        cache: &ObjectCache,
+        now: UnixMillis,
+    ) {
+        if let Some((old, new)) = delta.old.as_ref().zip(delta.new.as_ref())
+            && new.choice.is_some()
+            && new.choice != old.choice
+            && let Some(framework) = cache.frameworks.get(&new.framework)
+            && self
+                .schedulers
+                .observe_activity(framework, new.meta.version, now)
+        {
+            self.frameworks.mark(new.framework.clone());
+        }
+    }
+
+    /// Marks the tasks whose agents a lost scheduler has chosen. They would go on holding and preempting.
+    fn sweep_lost(&mut self, cache: &ObjectCache) {
+        let lost = std::mem::take(&mut self.lost);
+        if lost.is_empty() {
+            return;
+        }
+        for task in cache.tasks.iter() {
+            if task.choice.is_some() && lost.contains(&task.framework) {
+                self.tasks.mark(task.key.clone());
+            }
         }
     }
 
@@ -304,7 +345,8 @@ impl FrameworkReconciler {
         failover::action_write(cache, framework, decision, now)
     }
 
-    /// Returns the operations that kill, trim or delete a task of a terminated framework.
+    /// Returns the operations that kill, trim or delete a task of a terminated framework, or that
+    /// withdraw the choice of a lost scheduler.
     fn cleanup_task(
         &self,
         cache: &ObjectCache,
@@ -324,6 +366,14 @@ impl FrameworkReconciler {
         }
         if needs_trim(cache, task) {
             let status = json!({ "updates": null });
+            return Some(ReconcileWrite::status_if_unchanged(task, &status).operations);
+        }
+        let framework = cache.frameworks.get(&task.framework);
+        if task.choice.is_some()
+            && framework
+                .is_some_and(|framework| framework.has_dead_scheduler() && !framework.has_ended())
+        {
+            let status = json!({ "choice": null });
             return Some(ReconcileWrite::status_if_unchanged(task, &status).operations);
         }
         // Its workload would only create the next Pod, again and again.

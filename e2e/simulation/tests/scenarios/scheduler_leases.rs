@@ -216,3 +216,32 @@ fn nothing_is_preempted_for_a_framework_without_a_scheduler() {
         assert!(!is_preempted(departure), "{departure}");
     }
 }
+
+#[test]
+fn the_choices_of_a_lost_scheduler_are_withdrawn() {
+    let has_choice = |rest: &str| {
+        let script = format!(
+            "task u framework=e cpus=4
+             choose u agent=n1
+             {rest}
+             pass 1000
+             show status kind=tasks name=u fields=choice"
+        );
+        play("", &script).trim() != "null"
+    };
+    for (rest, expected) in [
+        ("pass 15000", false),
+        ("lease e at=1 released=Failed", false),
+        ("lease e at=1 released=Stopped", true),
+        ("lease e at=1 released=Stopped\npass 15000", false),
+        ("lease e at=1 released=Finished\npass 15000", true),
+    ] {
+        assert_eq!(has_choice(rest), expected, "{rest}");
+    }
+
+    // This is the choice of a successor without a Lease.
+    let again = "lease e at=1 released=Failed\npass 1000\nchoose u agent=n1";
+    assert!(has_choice(again));
+    let script = format!("task u framework=e cpus=4\n{again}\npass 1000");
+    assert_eq!(state("", &script), [false, false]);
+}
