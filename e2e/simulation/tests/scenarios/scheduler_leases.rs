@@ -200,6 +200,7 @@ fn nothing_is_preempted_for_a_framework_without_a_scheduler() {
              agent n1 cpus=4
              framework f pool=q
              task borrower framework=f cpus=4 restart=Always
+             pass 1000
              run borrower
              framework e pool=p external suppressed
              task t framework=e cpus=4
