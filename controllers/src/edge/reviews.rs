@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures::future::BoxFuture;
 use manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 
 use crate::core::{ControllerCore, ScoreScope};
 use crate::model::ObjectKey;
@@ -20,8 +21,9 @@ pub(super) type QueuedReview = Box<dyn FnOnce(&mut ControllerCore, UnixMillis) +
 #[derive(Clone, Debug, Default)]
 pub struct ReviewInbox {
     sender: Arc<Mutex<Option<mpsc::Sender<QueuedReview>>>>,
-    /// Queues one request for scores at a time, so that many cannot delay accepts or allocation.
-    scoring: Arc<tokio::sync::Mutex<()>>,
+    /// Queues one request for scores at a time, so that many cannot delay accepts or allocation. It holds the
+    /// earliest time for the next one.
+    scoring: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 impl ReviewInbox {
@@ -45,10 +47,19 @@ impl ReviewInbox {
         let key = ObjectKey::new(namespace, name);
         let inbox = self.clone();
         Box::pin(async move {
-            let _turn = Arc::clone(&inbox.scoring).lock_owned().await;
-            inbox
-                .call(move |core, now| core.scores(&key, scope, now))
-                .await?
+            let mut next_at = Arc::clone(&inbox.scoring).lock_owned().await;
+            if let Some(at) = next_at.filter(|at| *at > Instant::now()) {
+                sleep_until(at).await;
+            }
+            // The turn moves into the call, so a client that disconnects does not end it early.
+            let score = move |core: &mut ControllerCore, now| {
+                let started = Instant::now();
+                let scores = core.scores(&key, scope, now);
+                // Scores get at most half of the allocator's time, however large the cluster is.
+                *next_at = Some(Instant::now() + started.elapsed());
+                scores
+            };
+            inbox.call(score).await?
         })
     }
 
