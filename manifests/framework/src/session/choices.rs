@@ -35,6 +35,17 @@ pub(super) struct SentChoice {
     at: Timestamp,
 }
 
+impl SentChoice {
+    fn new(task: &Task, choice: Option<AgentChoice>, at: Timestamp) -> Self {
+        Self {
+            choice,
+            uid: task.uid(),
+            attempt: progress(task).attempt,
+            at,
+        }
+    }
+}
+
 impl DriverSession {
     /// Whether a round would decide about tasks whose choices may be about to start them.
     pub(super) fn awaits_choices(&self, now: Timestamp) -> bool {
@@ -76,6 +87,15 @@ impl DriverSession {
         scheduler: &mut dyn FrameworkScheduler,
         now: Timestamp,
     ) {
+        // A launch of an earlier instance counts from now.
+        for (name, task) in self.cache.tasks.records() {
+            let stored = stored_choice(task);
+            if is_launch(stored) && !self.sent_choices.contains_key(name) {
+                let sent = SentChoice::new(task, stored.cloned(), now);
+                self.sent_choices.insert(name.clone(), sent);
+            }
+        }
+
         let mut kept = BTreeSet::new();
         let mut stuck = Vec::new();
         for (sent, task) in self.unresolved_choices() {
@@ -187,12 +207,7 @@ impl DriverSession {
 
     pub(super) fn on_choices_applied(&mut self, request: &DriverRequest, now: Timestamp) {
         for PlannedChoice { task, choice, .. } in &request.chosen {
-            let sent = SentChoice {
-                choice: choice.clone(),
-                uid: task.uid(),
-                attempt: progress(task).attempt,
-                at: now,
-            };
+            let sent = SentChoice::new(task, choice.clone(), now);
             self.sent_choices.insert(task.name_any(), sent);
         }
     }
