@@ -19,6 +19,8 @@ mod apply;
 
 mod changes;
 
+mod choices;
+
 mod claims;
 
 mod containers;

@@ -51,10 +51,14 @@ fn every_task_runs_once_while_the_scheduler_and_the_leader_are_killed() {
     });
 }
 
-fn framework() -> [Value; 2] {
+/// The holder never responds to its offers, which are all of the cluster.
+fn framework() -> [Value; 3] {
+    let mut holder = json!(objects::external_framework("holder", "mine"));
+    holder["spec"]["offerTimeout"] = "1h".into();
     [
         json!(objects::pool("mine", 1.0)),
         json!(objects::external_framework("mine", "mine")),
+        holder,
     ]
 }
 

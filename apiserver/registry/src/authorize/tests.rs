@@ -192,6 +192,13 @@ fn ownership() {
 
 /// One role that grants everything to all authenticated users and to agents.
 fn everything() -> Authorizer {
+    granting(&json!([
+        PolicyRule::all_resources(),
+        PolicyRule::all_paths()
+    ]))
+}
+
+fn granting(rules: &Value) -> Authorizer {
     let piece = |plural: &str, object: &Value| {
         let parts = objects::keys::ObjectKeyParts {
             group: crate::rbac::GROUP,
@@ -201,7 +208,6 @@ fn everything() -> Authorizer {
         };
         Arc::new(crate::rbac::parse::RbacObject::parse(&parts, object).unwrap())
     };
-    let rules = [PolicyRule::all_resources(), PolicyRule::all_paths()];
     let groups =
         [AUTHENTICATED, AGENTS, JOINERS].map(|name| json!({"kind": "Group", "name": name}));
     Authorizer::with_roles(Arc::new(RbacIndex::from_objects(&[
@@ -211,6 +217,22 @@ fn everything() -> Authorizer {
             &json!({"metadata": {"name": "all"}, "roleRef": {"kind": "ClusterRole", "name": "all"}, "subjects": groups}),
         ),
     ])))
+}
+
+#[test]
+fn whoever_may_accept_offers_may_choose_agents() {
+    let jane = User::new("jane", "people").authenticated();
+    let choice = attributes("create", "tasks/choice", "t", "");
+    for (resource, is_allowed) in [
+        ("offers/accept", true),
+        ("tasks/choice", true),
+        ("offers/decline", false),
+        ("tasks", false),
+    ] {
+        let rules = json!([{"apiGroups": [GROUP], "resources": [resource], "verbs": ["create"]}]);
+        let response = granting(&rules).authorize(&jane, &choice);
+        assert_eq!(response.is_ok(), is_allowed, "{resource}");
+    }
 }
 
 #[test]

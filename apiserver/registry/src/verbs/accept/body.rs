@@ -66,6 +66,14 @@ pub(super) fn choice_request(
         .flat_map(|fields| fields.keys());
     let known = ["apiVersion", "kind", "choice", "uid", "attempt"];
     let mut unknown = Vec::from_iter(names.filter(|name| !known.contains(&&***name)).cloned());
+    // Without a choice, the request withdraws one. A misplaced field must not have that effect.
+    if let Some(name) = unknown.first()
+        && body["choice"].is_null()
+    {
+        return Err(StatusError::bad_request(format!(
+            "unknown field {name:?}; send {{\"choice\": {{\"agent\": \"NAME\"}}}}, or {{}} to withdraw the choice"
+        )));
+    }
     let nested = schema::unknown_fields(&SCHEMA, &body["choice"]);
     unknown.extend(nested.iter().map(|path| format!("choice.{path}")));
     decode(write, "TaskChoice", &unknown)
