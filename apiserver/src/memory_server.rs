@@ -17,6 +17,7 @@ use objects::params::{FieldValidation, Params};
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::admission::quota::{self, QuotaUsageCache};
 use registry::admission::review::AdmissionResponse;
 use registry::admission::snapshot::AdmissionSnapshot;
 use registry::admission::webhook_calls::{WebhookCalls, WebhookResult};
@@ -184,6 +185,23 @@ impl MemoryApiServer {
                     return inventory::apply(staged, context, name, batch);
                 }
             }
+            Ok(Vec::new())
+        };
+        Ok(self.write(&WriteRequest::internal(now, seed), &plan)?.1)
+    }
+
+    /// Recounts the quotas of a namespace, as the leader does after its tasks have changed.
+    ///
+    /// # Errors
+    /// The failure of the write.
+    pub fn recount_quotas(
+        &mut self,
+        namespace: &str,
+        now: Timestamp,
+        seed: u128,
+    ) -> Result<Vec<KeyChange>, StatusError> {
+        let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
+            quota::recount(staged, namespace, None, &mut QuotaUsageCache::default());
             Ok(Vec::new())
         };
         Ok(self.write(&WriteRequest::internal(now, seed), &plan)?.1)

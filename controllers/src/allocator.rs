@@ -197,9 +197,9 @@ impl Allocator {
             .rescind_all(&mut self.demands, unwanted, self.now)
     }
 
-    /// Rescinds the offers that are for more tasks than the `maxRunning` of the pool now allows.
-    pub(crate) fn rescind_beyond_cap(&mut self, pool: &str) -> Vec<QueuedWrite> {
-        self.rescind_all(self.offers.beyond_cap(self.shares(), pool))
+    /// Rescinds the offers on which the `maxRunning` of the pool would now refuse a launch.
+    pub(crate) fn rescind_at_cap(&mut self, cache: &ObjectCache, pool: &str) -> Vec<QueuedWrite> {
+        self.rescind_all(outdated::by_cap(cache, self.offers(), self.shares(), pool))
     }
 
     /// Recomputes the charges of accepted offers, and deletes those that have settled.

@@ -248,6 +248,7 @@ impl<'a> DefragSearch<'a> {
             pool,
             pinned_agent: None,
             chosen_agent: None,
+            accepted_parts: None,
             domain: None,
             failures: None,
             is_in_gang: task.group.is_some(),

@@ -11,6 +11,7 @@
 mod coverage;
 mod guess;
 mod history;
+mod idle_offers;
 mod infer;
 mod pending;
 mod placeholders;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use manifests::duration::Span;
 use manifests::explain::Explanation;
 use manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
-use manifests::resources::{Milli, Resources};
+use manifests::resources::Resources;
 
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;
@@ -136,7 +137,10 @@ impl Demands {
                 let group = delta.latest();
                 self.invalidate(&group.key.sibling(&group.spec.framework));
             }
-            CacheChange::Offer(_) | CacheChange::Agent(_) | CacheChange::Pool(_) => {}
+            CacheChange::Offer(_)
+            | CacheChange::Agent(_)
+            | CacheChange::Pool(_)
+            | CacheChange::Quota(_) => {}
             _ if change.alters_pool_access() => {}
             _ => return,
         }
@@ -212,16 +216,13 @@ impl Demands {
         self.known_size(framework).cloned().or_else(launched)
     }
 
-    /// Returns the CPUs of the task that the framework launched last.
-    pub(crate) fn launched_cpus(&self, framework: &ObjectKey) -> Option<Milli> {
-        self.entries.get(framework)?.history.launched_cpus()
-    }
-
     /// Notes that the framework has a new offer. Returns whether that is its turn: it waits, the offer
     /// may fit its next task, and it has not just declined as much.
     pub(crate) fn on_offer(&mut self, offer: &TrackedOffer) -> bool {
         let framework = &offer.target.framework;
-        self.invalidate(framework);
+        if let Some(history) = self.history(framework) {
+            history.offer_count = history.offer_count.saturating_add(1);
+        }
         let Some((demand, next)) = self
             .entries
             .get(framework)

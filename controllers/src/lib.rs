@@ -53,6 +53,8 @@ mod tracked_offers;
 
 mod demand;
 
+mod count_limits;
+
 pub mod defrag;
 
 mod allocator;

@@ -13,6 +13,7 @@ mod object_ref;
 mod offer_size;
 mod period;
 mod pool_tree;
+mod quota;
 mod raw_object;
 mod reservation;
 mod shape;
@@ -45,12 +46,13 @@ pub(crate) use offer_size::{is_offerable, offerable_size};
 pub(crate) use period::Period;
 pub(crate) use pool_tree::is_within;
 pub use pool_tree::self_and_ancestors;
+pub(crate) use quota::{CachedQuota, QuotaEntry, TASK_COUNT_ENTRY, TaskMeasure};
 pub(crate) use raw_object::RawObject;
 pub(crate) use reservation::{CachedReservation, ReservationHold, ReservedParts};
 pub(crate) use shape::{
     ClaimLocation, ClaimRule, CsiClaim, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
 };
-pub use task::{CachedChoice, CachedPodSettings, CachedTask};
+pub use task::{CachedChoice, CachedPodSettings, CachedTask, WaitingLaunch};
 pub(crate) use task::{CachedRunTerms, MesosAckState, RequeueCause};
 pub(crate) use task_times::{BOOKING_LEAD, OFFER_LEAD, offer_limit, offer_stay};
 

@@ -40,6 +40,10 @@ mod dependant_members;
 
 mod reviewed_tasks;
 
+mod quotas;
+
+mod waiting_launches;
+
 pub(crate) use agent_contact::AgentContact;
 pub(crate) use assumed_evictions::AssumedEvictions;
 pub(crate) use failures::AgentFailures;
@@ -50,6 +54,7 @@ pub use kinds::{ObjectCache, RESOURCE_TYPES, WatchedEvent};
 pub(crate) use pod_groups::sort_pod_group;
 pub(crate) use pool_terms::meets_price;
 pub use pool_terms::to_millionths;
+pub(crate) use quotas::{ExceededQuota, QuotaUsage};
 pub(crate) use victim_index::VictimRank;
 
 use crate::model::CachedTask;
@@ -83,6 +88,8 @@ impl ObjectCache {
             if let CacheChange::Task(delta) = change {
                 self.index.observe(delta);
                 self.ranks.observe(delta);
+                self.quota_usage.observe(delta);
+                self.launches.observe(delta);
                 self.failures.observe(delta, now);
             }
             self.index.observe_topology(change);

@@ -34,7 +34,8 @@ pub(crate) use topology::{GangTopology, TopologyDomain};
 
 use crate::ledger::{AgentAccount, ResourceSource};
 use crate::model::{
-    CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ReservationHold, TaskShape,
+    CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ReservationHold,
+    ReservedParts, TaskShape,
 };
 use crate::object_cache::{AgentFailures, ObjectCache};
 use crate::select::{is_critical_daemon, stays_during_drain};
@@ -61,6 +62,8 @@ pub(crate) struct PlacementRequest<'a> {
     /// If set, the only agent that the tasks' external scheduler allows. It is no constraint of their
     /// shape, because a topology spread counts only the agents that those allow.
     pub chosen_agent: Option<&'a ObjectName>,
+    /// For waiting launches: what they take from each reservation. The rest is unreserved.
+    pub accepted_parts: Option<ReservedParts>,
     /// If set, the domain that is tried for its gang.
     pub domain: Option<&'a TopologyDomain>,
     /// Where the tasks have failed recently.

@@ -18,7 +18,7 @@ mod successors;
 mod victim_policy;
 mod victim_search;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
@@ -27,19 +27,21 @@ pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
 
 use crate::budgets::DisruptionBudgets;
+use crate::count_limits::blocking_quota;
+use crate::demand::Demands;
 use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::queue::{ClassDemand, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::soft_holds::StarvationHolds;
 use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 use backoff::{BACKOFF, FailedSearch};
 use nomination::Nomination;
-use offer_victims::{SearchResult, UnitSearch, next_unused};
+use offer_victims::{SearchResult, UnitSearch, idle_guesses, next_to_take};
 use successors::SuccessorHold;
 use victim_policy::enables_preemption;
 use victim_search::{Leaving, PreemptionPlan};
@@ -111,8 +113,7 @@ pub(crate) struct PreemptionContext<'a> {
     pub starvation: &'a StarvationHolds,
     pub offers: &'a OfferIndex,
     pub queue: &'a SchedulingQueue,
-    /// The frameworks whose placeholders may no longer be wanted.
-    pub outdated: &'a BTreeSet<ObjectKey>,
+    pub demands: &'a Demands,
     pub now: UnixMillis,
 }
 
@@ -224,7 +225,7 @@ impl Preemptor {
             .chain(earlier)
             .filter_map(|key| cache.queued_framework(key))
         {
-            if context.outdated.contains(&framework.key) {
+            if context.demands.outdated().contains(&framework.key) {
                 self.wake_at(self.next_pass);
             } else if is_served(framework)
                 && !self.preempt_for_framework(context, &mut pass, framework)
@@ -273,21 +274,7 @@ impl Preemptor {
                 if pass.searches >= SEARCHES_MAX || self.victims().count() >= VICTIMS_MAX {
                     return false;
                 }
-                let mut unit = unit;
-                let mut found = SearchResult::Failed(NoVictims::NotEnough);
-                // If too little may be evicted for a guess, a smaller offer may still be of use.
-                for smaller in
-                    std::iter::successors(Some(unit.clone()), SchedulingUnit::smaller_guess)
-                        .take(GUESSES_MAX)
-                {
-                    (found, unit) = (
-                        self.search_or_overtake(context, pass, framework, &smaller),
-                        smaller,
-                    );
-                    if !matches!(found, SearchResult::Failed(NoVictims::NotEnough)) {
-                        break;
-                    }
-                }
+                let (found, unit) = self.search_sizes(context, pass, framework, unit);
                 match found {
                     SearchResult::Plan(plan) => {
                         if self.failure_of(&id) != Some(&NoVictims::DidNotFit) {
@@ -305,14 +292,7 @@ impl Preemptor {
                     SearchResult::Failed(reason) => {
                         self.back_off(id.clone(), fingerprint, reason, now);
                         if !context.offers.is_empty() {
-                            let is_known =
-                                queue.demand(&framework.key, class) != ClassDemand::Placeholders;
-                            let unused_at = if is_known {
-                                next_unused(context.offers, now)
-                            } else {
-                                None
-                            };
-                            self.retry_by(&id, unused_at);
+                            self.retry_by(&id, next_to_take(context, &framework.key, class));
                         }
                         break;
                     }
@@ -320,6 +300,47 @@ impl Preemptor {
             }
         }
         true
+    }
+
+    /// Searches for the unit, and for a guess also for smaller ones. Returns the result, and its unit.
+    fn search_sizes<'a>(
+        &mut self,
+        context: &mut PreemptionContext<'a>,
+        pass: &mut PreemptionPass,
+        framework: &'a CachedFramework,
+        whole: SchedulingUnit,
+    ) -> (SearchResult, SchedulingUnit) {
+        let idle = idle_guesses(context, framework, &whole);
+        let mut last = (SearchResult::Failed(NoVictims::NotEnough), whole.clone());
+        // If too little may be evicted for a guess, a smaller offer may still be of use.
+        for unit in
+            std::iter::successors(Some(whole), SchedulingUnit::smaller_guess).take(GUESSES_MAX)
+        {
+            last = (
+                self.search_or_overtake(context, pass, framework, &unit),
+                unit,
+            );
+            if !matches!(last.0, SearchResult::Failed(NoVictims::NotEnough)) {
+                break;
+            }
+        }
+        if matches!(last.0, SearchResult::Plan(_)) {
+            return last;
+        }
+
+        for unit in idle.into_iter().take(GUESSES_MAX) {
+            let found = self.search(context, pass, framework, &unit, |search| {
+                let plan = search.rescind();
+                plan.map_or(
+                    SearchResult::Failed(NoVictims::NotEnabled),
+                    SearchResult::Plan,
+                )
+            });
+            if matches!(found, SearchResult::Plan(_)) {
+                return (found, unit);
+            }
+        }
+        last
     }
 
     /// Searches for victims in each pool that may be charged for the unit, until it finds some.
@@ -332,6 +353,9 @@ impl Preemptor {
         run: impl Fn(&mut UnitSearch<'_, 'a>) -> SearchResult,
     ) -> SearchResult {
         let cache = context.cache;
+        if blocking_quota(cache, &unit.tasks).is_some() {
+            return SearchResult::Failed(NoVictims::NotEnabled);
+        }
         let total = context.ledger.total();
         let pools = SchedulingQueue::candidate_pools(cache, context.shares, total, framework, unit);
         let mut leaving = Leaving {

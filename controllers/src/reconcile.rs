@@ -58,6 +58,8 @@ mod tasks;
 
 mod volumes;
 
+mod waiting_launches;
+
 use std::fmt::Debug;
 
 use manifests::bundle::TransactionOperation;
@@ -98,6 +100,7 @@ pub(crate) fn all(agent_timeout: Span) -> Vec<Box<dyn Reconciler>> {
         Box::new(resize::ResizeReconciler::default()),
         Box::new(run_extension::RunExtensionReconciler::default()),
         Box::new(overdue_executors::OverdueExecutorReconciler::default()),
+        Box::new(waiting_launches::WaitingLaunchReconciler::default()),
         Box::new(volumes::VolumeReconciler::default()),
         Box::new(stranded_volumes::StrandedVolumeReconciler::default()),
         Box::new(claims::ClaimReconciler::default()),

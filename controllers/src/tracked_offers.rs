@@ -5,5 +5,5 @@ mod entry;
 mod index;
 pub(crate) mod size;
 
-pub(crate) use entry::{FilterKey, OfferState, TrackedOffer};
+pub(crate) use entry::{FilterKey, OfferState, PROTECTED_FOR, TrackedOffer};
 pub(crate) use index::OfferIndex;

@@ -1,6 +1,8 @@
 //! `PlannedLaunches`: the tasks that the accepts of a request bind. The plan commits only if the leader's
 //! allocator allows them (decision 071).
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use manifests::accept::{
     AcceptRefusal, LaunchRefusal, LaunchReview, OfferLaunch, RefusalCause, check_offer,
@@ -28,6 +30,8 @@ pub(crate) struct PlannedAccept {
     pub offer: OfferSpec,
     /// Whether its offers have different reservations.
     pub mixes_sources: bool,
+    /// The uids of the tasks that may wait instead of starting, by their path in the body.
+    pub may_wait: BTreeMap<String, String>,
 }
 
 impl PlannedLaunches {
@@ -35,6 +39,19 @@ impl PlannedLaunches {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.accepts.is_empty()
+    }
+
+    /// Returns the uids of the tasks that a `maxRunning` refuses, and that may wait for it.
+    #[must_use]
+    pub fn capped(&self, refusals: &[LaunchRefusal]) -> Vec<String> {
+        let uid_of = |LaunchRefusal { launch, refusal }: &LaunchRefusal| {
+            if refusal.cause != RefusalCause::MaxRunningReached {
+                return None;
+            }
+            let path = refusal.field.split('.').next()?;
+            self.accepts.get(*launch)?.may_wait.get(path).cloned()
+        };
+        refusals.iter().filter_map(uid_of).collect()
     }
 
     /// Returns the failure of the first accept that is refused.

@@ -69,6 +69,13 @@ pub fn is_pod_task(task: &Value) -> bool {
     task["spec"].get("pod").is_some()
 }
 
+/// Returns true if a Mesos framework has launched the task, and a limit has not let it start yet.
+pub(crate) fn is_waiting_launch(task: &Value) -> bool {
+    task["spec"]["mesos"].is_object()
+        && task["status"]["choice"].is_object()
+        && TaskFields::of(task).status.state == TaskState::Pending
+}
+
 /// Decodes the whole spec of a task, or of a group's entry. Validation rejects one that fails.
 pub fn decode_spec(task: &Value) -> Option<TaskSpec> {
     codec::from_value(&task["spec"]).ok()

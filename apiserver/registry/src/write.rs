@@ -171,6 +171,10 @@ pub struct WriteContext<'a> {
     pub launched_gangs: BTreeMap<LaunchedGang, String>,
     /// The terms that the allocator has given to launched tasks in an earlier plan, by uid.
     pub launch_terms: BTreeMap<String, RunTerms>,
+    /// The uids of the new Mesos tasks that a `maxRunning` has refused in an earlier plan.
+    pub capped_launches: BTreeSet<String>,
+    /// Set while an accept creates a Mesos task. Quotas count that once it starts.
+    pub defers_quota: bool,
     /// The index of the present write, if the request is a transaction.
     pub operation: Option<usize>,
     /// Whether the request has several writes, so that later Pods may be copies of earlier ones.
@@ -217,6 +221,8 @@ impl<'a> WriteContext<'a> {
             queued_count: 0,
             launched_gangs: BTreeMap::new(),
             launch_terms: BTreeMap::new(),
+            capped_launches: BTreeSet::new(),
+            defers_quota: false,
             operation: None,
             is_batch: false,
             pod_template: None,

@@ -182,7 +182,14 @@ impl WriteJob<'_> {
                 staged.require_allocator(epoch);
                 Ok(None)
             }
-            LaunchVerdict::Refused(refusals) => Err(staged.launches.failure(&refusals)),
+            LaunchVerdict::Refused(refusals) => {
+                let capped = staged.launches.capped(&refusals);
+                if capped.is_empty() {
+                    return Err(staged.launches.failure(&refusals));
+                }
+                self.capped_launches.extend(capped);
+                Ok(Some(ReplanReason::CapReached))
+            }
             LaunchVerdict::Unavailable => Ok(Some(ReplanReason::NoVerdict)),
         }
     }

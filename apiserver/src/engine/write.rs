@@ -5,7 +5,7 @@
 //! Single writes, transactions, deletecollection, dry runs and the cluster's own writes all use it.
 //! Any replica plans; the leader orders the commits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -87,6 +87,8 @@ pub(crate) enum ReplanReason {
     NoVerdict,
     /// The allocator has allowed the launches on other terms than the plan has stored.
     NewTerms,
+    /// A `maxRunning` has refused tasks of a Mesos framework, which the next plan lets wait.
+    CapReached,
 }
 
 /// A write in progress.
@@ -96,6 +98,8 @@ pub(crate) struct WriteJob<'a> {
     pub(crate) webhook_calls: WebhookCalls,
     /// The terms of the allocator's last verdict.
     pub(super) launch_terms: BTreeMap<String, RunTerms>,
+    /// The uids of the tasks of [`ReplanReason::CapReached`].
+    pub(super) capped_launches: BTreeSet<String>,
     /// The reasons for which it has been planned again so far.
     replans: Vec<ReplanReason>,
     /// The number of commits that the store has refused.
@@ -186,7 +190,8 @@ impl ApiEngine {
             ReplanReason::Redefined
             | ReplanReason::Conflict
             | ReplanReason::NewAllocator
-            | ReplanReason::NewTerms => {}
+            | ReplanReason::NewTerms
+            | ReplanReason::CapReached => {}
         }
         Ok(())
     }
@@ -219,6 +224,7 @@ impl ApiEngine {
             label_lookup: engine.map(|engine| engine as &dyn LabelLookup),
             displacement: DisplacementPlan::new(full_namespaces.unwrap_or_default()),
             launch_terms: job.launch_terms.clone(),
+            capped_launches: job.capped_launches.clone(),
             admission: AdmissionContext {
                 snapshot: request.runs_admission.then_some(&*snapshot),
                 webhook_calls: Some(&job.webhook_calls),
@@ -267,6 +273,7 @@ impl<'a> WriteJob<'a> {
             plan,
             webhook_calls: WebhookCalls::default(),
             launch_terms: BTreeMap::new(),
+            capped_launches: BTreeSet::new(),
             replans: Vec::new(),
             attempt: 0,
         }
@@ -327,6 +334,8 @@ impl ReplanReason {
             Self::Conflict => u32::MAX,
             Self::NewAllocator | Self::NoDataKey | Self::Unconfirmed => 6,
             Self::Redefined | Self::NewTerms => 4,
+            // Once is enough, unless concurrent accepts take the rest of the cap.
+            Self::CapReached => 16,
             // The delay doubles each time, so this waits 4 s for a new leader's allocator.
             Self::NoVerdict => 12,
         }
@@ -345,7 +354,7 @@ impl ReplanReason {
             Self::Conflict => StatusError::timeout(
                 "other writers kept changing the same objects, so nothing was written: try again",
             ),
-            Self::NoDataKey | Self::Unconfirmed | Self::NewTerms => {
+            Self::NoDataKey | Self::Unconfirmed | Self::NewTerms | Self::CapReached => {
                 StatusError::unavailable("the cluster changed during the write: try again")
                     .retry_after(1)
             }

@@ -6,6 +6,7 @@
 mod binding;
 mod metadata;
 pub mod offers;
+mod waiting;
 mod watched;
 
 use std::fmt::Display;

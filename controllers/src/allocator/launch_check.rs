@@ -4,6 +4,7 @@
 //!
 //! - An *accept* launches tasks on some offers of one agent. A request may contain several.
 //! - An *assumed* task has passed, and counts as placed although the watch has not shown it yet.
+//! - A *waiting launch* must pass too, except for `maxRunning`. It is not assumed.
 //! - The *held part* of an offer is capacity that other work needs later. It is lent as backfill.
 //! - The *terms* of a run are its price, its time limits, and when its backfill must end.
 
@@ -16,7 +17,6 @@ use manifests::resources::{Ranges, ResourceShortfall, Resources};
 
 use super::Allocator;
 use super::accounts::Accounts;
-use super::externals::ExternalFrameworks;
 use super::offers::{AssumedLaunch, OfferTracker};
 use super::pending_bindings::PendingBindings;
 use crate::ledger::AgentAccount;
@@ -35,6 +35,10 @@ use crate::tracked_offers::{OfferIndex, TrackedOffer};
 /// the next pass, so without a limit a long chain of affinities could stall the allocator.
 const PASSES_MAX: usize = 16;
 
+/// The maximum number of waiting launches in a namespace. No quota counts them, and the first offers of
+/// a large cluster may be filled with thousands.
+const WAITING_LAUNCHES_MAX: usize = 10_000;
+
 /// One accept during its check.
 #[derive(Debug)]
 pub(crate) struct CheckedLaunch {
@@ -45,6 +49,8 @@ pub(crate) struct CheckedLaunch {
     needed_at: Option<UnixMillis>,
     /// The priority of the task for which the offers were freed, until such a task is allowed.
     freed_for_priority: Option<i32>,
+    /// What its waiting launches request, if any has passed.
+    waiting: Option<Resources>,
     /// Each task, and the ports that it would be charged.
     pub tasks: Vec<(Arc<CachedTask>, Ranges)>,
     /// What reservations would provide, by the index of the task.
@@ -59,6 +65,8 @@ pub(crate) enum LaunchObstacle {
     /// It needs more than the tasks before it have left of the offers.
     Shortfall(Vec<ResourceShortfall>),
     Placement(PlacementObstacle),
+    /// It would wait, and its namespace has this many waiting launches.
+    TooManyWaiting(usize),
 }
 
 /// The index of an accept, and of a task in it.
@@ -124,6 +132,7 @@ impl CheckedLaunch {
                 }),
                 ..OfferedCapacity::default()
             },
+            waiting: None,
             tasks: Vec::new(),
             claimed: BTreeMap::new(),
         };
@@ -167,9 +176,10 @@ pub(crate) struct LaunchChecker<'a> {
     queue: &'a SchedulingQueue,
     accounts: &'a mut Accounts,
     offers: &'a mut OfferTracker,
-    externals: &'a mut ExternalFrameworks,
     pending_bindings: &'a PendingBindings,
     starvation: &'a StarvationHolds,
+    /// How many waiting launches of the request have passed.
+    waiting_count: usize,
     now: UnixMillis,
 }
 
@@ -184,9 +194,9 @@ impl<'a> LaunchChecker<'a> {
             queue,
             accounts: &mut allocator.accounts,
             offers: &mut allocator.offers,
-            externals: &mut allocator.externals,
             pending_bindings: &allocator.pending_bindings,
             starvation: allocator.holds.starvation(),
+            waiting_count: 0,
             now: allocator.now,
         }
     }
@@ -215,11 +225,14 @@ impl<'a> LaunchChecker<'a> {
 
         // A request commits as a whole. After a refusal or a dry run, none of its tasks stays
         // assumed.
-        for key in &offers {
-            if refused.is_empty() && !dry_run {
-                self.offers.await_commit(self.externals, key, self.now);
-            } else {
-                self.offers.take_launches(self.accounts, key);
+        for launch in &*launches {
+            for key in &launch.capacity.offers {
+                if refused.is_empty() && !dry_run {
+                    self.offers
+                        .await_commit(key, launch.waiting.clone(), self.now);
+                } else {
+                    self.offers.take_launches(self.accounts, key);
+                }
             }
         }
 
@@ -350,6 +363,14 @@ impl<'a> LaunchChecker<'a> {
             ));
         }
 
+        if task.waiting_launch.is_some() {
+            let count = cache.waiting_launch_count(&task.key.namespace) + self.waiting_count;
+            if count >= WAITING_LAUNCHES_MAX {
+                return Err(LaunchObstacle::TooManyWaiting(WAITING_LAUNCHES_MAX));
+            }
+            return Ok(());
+        }
+
         // Executors do not count against `maxRunning`.
         if !task.is_executor()
             && let Some((_, cap)) = self.accounts.shares.exceeded_cap(&pool.name, 1)
@@ -409,6 +430,12 @@ impl<'a> LaunchChecker<'a> {
             .saturating_sub(&ports);
         if let Some(claimed) = launch.claimed.get(&position) {
             capacity.take_reserved(claimed);
+        }
+        if task.waiting_launch.is_some() {
+            let before = launch.waiting.take().unwrap_or_default();
+            launch.waiting = Some(before.saturating_add(&task.shape.resources));
+            self.waiting_count += 1;
+            return None;
         }
         // `check_task` lets no lower priority pass while this is set. So a task of the awaited
         // priority has now passed, and any task may use the rest.

@@ -22,6 +22,7 @@ impl Allocator {
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedTask>,
     ) -> Vec<QueuedWrite> {
+        let was_placed = self.pending_bindings.get(&delta.latest().key).is_some();
         // Release what was assumed for the task before charging the task itself.
         self.pending_bindings.resolve(
             &mut self.accounts,
@@ -29,10 +30,20 @@ impl Allocator {
             delta.new.as_deref(),
         );
         self.offers.resolve_launch(&mut self.accounts, delta);
+        // Waiting launches hold back their framework's offers, and wait for each other.
+        let [was_waiting, is_waiting] = [&delta.old, &delta.new].map(|task| {
+            task.as_ref()
+                .is_some_and(|task| task.waiting_launch.is_some() && task.is_pending())
+        });
+        if was_waiting != is_waiting {
+            self.accounts.mark_freed();
+        }
 
         // Where and how much the task is charged, if it had no charge before. The offer that
         // launched it gives up that amount, so that it does not count twice.
-        let first_charge = self.accounts.observe_task(delta);
+        let mut first_charge = self.accounts.observe_task(delta);
+        // No offer has launched a task that the allocator has bound.
+        first_charge.take_if(|_| was_placed);
 
         let (offers, mut context) = self.offers_with_context(cache);
         let mut writes = Vec::from_iter(offers.observe_task(&mut context, delta, first_charge));
@@ -167,6 +178,14 @@ impl Allocator {
         self.rescind_all(outdated)
     }
 
+    /// Whether the change of a quota can matter: only the tasks of external frameworks wait for one.
+    pub(crate) fn depends_on_quota(&self, quota: &ObjectKey) -> bool {
+        let mut later = self.externals().range(quota.sibling("")..);
+        later
+            .next()
+            .is_some_and(|framework| framework.namespace == quota.namespace)
+    }
+
     /// Handles a change of a volume.
     pub(crate) fn observe_volume(&mut self, delta: &ObjectDelta<CachedVolume>) -> Vec<QueuedWrite> {
         let outdated = volumes::observe_volume(&mut self.accounts, &mut self.offers, delta);
@@ -179,14 +198,8 @@ impl Allocator {
     }
 
     /// Handles a task of an accept that the launch check has refused.
-    pub(crate) fn record_refusal(
-        &mut self,
-        task: &Arc<CachedTask>,
-        pool: &ObjectName,
-        obstacle: &PlacementObstacle,
-    ) {
-        self.externals
-            .record_refusal(&self.accounts, task, pool, obstacle, self.now);
+    pub(crate) fn record_refusal(&mut self, task: &Arc<CachedTask>, obstacle: &PlacementObstacle) {
+        self.externals.record_refusal(task, obstacle, self.now);
     }
 
     /// Handles the result of binding tasks.

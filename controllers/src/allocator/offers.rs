@@ -9,7 +9,6 @@ mod draft;
 mod filters;
 mod lifecycle;
 mod rescind;
-mod task_slots;
 mod write_results;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +30,6 @@ use crate::tracked_offers::{FilterKey, OfferIndex, OfferState, TrackedOffer};
 pub(super) use assumed_launches::AssumedLaunch;
 pub(crate) use draft::describe_offer;
 pub(crate) use filters::DeclineFilters;
-pub(super) use task_slots::{cpus_of, task_cpus};
 
 /// The offers, and what their outcomes leave behind.
 #[derive(Debug, Default)]
@@ -41,8 +39,6 @@ pub(super) struct OfferTracker {
     filters: DeclineFilters,
     /// The tasks of allowed accepts that the watch has not shown yet, by uid.
     assumed: HashMap<String, AssumedLaunch>,
-    /// The sum of [`TrackedOffer::task_slots`] in each pool and its descendants.
-    task_slots: BTreeMap<ObjectName, usize>,
     /// Accepted offers whose tasks have changed since the last step.
     changed_offers: BTreeSet<ObjectKey>,
     /// Finished offers whose deletion was rejected, and when to retry it.

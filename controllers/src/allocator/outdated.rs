@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Toleration;
 use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 
+use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, is_within};
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, OfferRequirements};
 use crate::object_cache::{ObjectCache, ObjectDelta};
@@ -170,6 +171,28 @@ pub(super) fn by_pool(offers: &OfferIndex, delta: &ObjectDelta<CachedPool>) -> V
             && (terms_changed && is_inside || guarantee_raised && !is_inside || weight_changed)
     });
     keys(unwanted)
+}
+
+/// Returns the offers that can start no task, because the pool or an ancestor is at its `maxRunning`.
+///
+/// An offer with an allowed accept stays, because its tasks are already counted. So does one to a Mesos
+/// framework: a launch on it waits, but one that crosses the rescission would be lost.
+pub(super) fn by_cap(
+    cache: &ObjectCache,
+    offers: &OfferIndex,
+    shares: &Shares,
+    pool: &str,
+) -> Vec<ObjectKey> {
+    let Some((level, _)) = shares.exceeded_cap(pool, 1) else {
+        return Vec::new();
+    };
+    keys(offers.iter().filter(|offer| {
+        let framework = cache.frameworks.get(&offer.target.framework);
+        matches!(offer.phase, OfferState::Proposed | OfferState::Open)
+            && !offer.is_reviewed
+            && is_within(&offer.pool, level)
+            && !framework.is_some_and(|framework| framework.is_mesos)
+    }))
 }
 
 /// Returns the settings that an offer depends on. If any changes, the framework's offers are

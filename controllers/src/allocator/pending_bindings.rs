@@ -39,6 +39,8 @@ pub struct PendingBinding {
     pub target: ChargeTarget,
     /// The charged resources, with concrete port numbers.
     pub amount: Resources,
+    /// For a waiting launch: the reserved part of `amount`, which its accept has decided.
+    reserved: ReservedParts,
     /// When the task was placed.
     placed_at: UnixMillis,
     /// The run's time limits, backfill deadline and price, if it has any.
@@ -53,6 +55,8 @@ pub struct PendingBinding {
     shape_id: u64,
     /// The choice of the task's external scheduler that it follows, if any.
     choice: Option<Arc<CachedChoice>>,
+    /// An executor does not count against `maxRunning`.
+    is_executor: bool,
     /// Whether a Pod address is charged too.
     has_address: bool,
     /// How often the binding was sent again after a conflict.
@@ -64,8 +68,14 @@ pub struct PendingBinding {
 }
 
 impl PendingBinding {
-    pub(super) fn new(task: &CachedTask, target: ChargeTarget, amount: Resources) -> Self {
+    pub(super) fn new(task: &CachedTask, mut target: ChargeTarget, amount: Resources) -> Self {
+        let mut reserved = ReservedParts::new();
+        if task.waiting_launch.is_some() {
+            reserved.clone_from(&task.reserved);
+            target.source = None;
+        }
         Self {
+            reserved,
             target,
             amount,
             uid: task.meta.uid.clone(),
@@ -75,6 +85,7 @@ impl PendingBinding {
             attempt: task.attempt,
             shape_id: task.shape.id,
             choice: task.choice.clone(),
+            is_executor: task.is_executor(),
             has_address: task.has_address(),
             resends: 0,
             sent_version: task.meta.version,
@@ -137,24 +148,19 @@ impl PendingBindings {
         displaced: Vec<ObjectKey>,
         now: UnixMillis,
     ) {
-        if let Some(pool) = &target.pool {
-            accounts.shares.count_task(pool, true);
-        }
-        accounts.charge(
-            &target,
-            &ReservedParts::new(),
-            &ChargeOwner::Task(task.meta.uid.clone()),
-            &amount,
-        );
-        accounts.ledger.add_task(&target.agent, task);
-        if task.has_address() {
-            accounts.ledger.charge_address(&target.agent);
-        }
         let binding = PendingBinding {
             displaced,
             placed_at: now,
             ..PendingBinding::new(task, target, amount)
         };
+        let target = &binding.target;
+        accounts.count_running(task, target.pool.as_ref(), true);
+        let owner = ChargeOwner::Task(task.meta.uid.clone());
+        accounts.charge(target, &binding.reserved, &owner, &binding.amount);
+        accounts.ledger.add_task(&target.agent, task);
+        if task.has_address() {
+            accounts.ledger.charge_address(&target.agent);
+        }
         self.entries.insert(task.key.clone(), binding);
     }
 
@@ -165,16 +171,16 @@ impl PendingBindings {
         task: &ObjectKey,
     ) -> Option<PendingBinding> {
         let binding = self.entries.remove(task)?;
-        if let Some(pool) = &binding.target.pool {
+        if let Some(pool) = binding
+            .target
+            .pool
+            .as_ref()
+            .filter(|_| !binding.is_executor)
+        {
             accounts.shares.count_task(pool, false);
         }
         let owner = ChargeOwner::Task(binding.uid.clone());
-        accounts.release(
-            &binding.target,
-            &ReservedParts::new(),
-            &owner,
-            &binding.amount,
-        );
+        accounts.release(&binding.target, &binding.reserved, &owner, &binding.amount);
         accounts
             .ledger
             .remove_task(&binding.target.agent, &binding.uid);

@@ -32,10 +32,11 @@ use self::binding::BindFailure;
 use super::Allocator;
 use super::externals::{FreedByStamp, OfferRecipient};
 use super::offers::OfferContext;
+use crate::count_limits::{limit_on_offers, quota_in_way};
 use crate::effect::QueuedWrite;
 use crate::ledger::ChargeTarget;
 use crate::model::{CachedFramework, ObjectKey, ObjectName, ReservedParts};
-use crate::object_cache::ObjectCache;
+use crate::object_cache::{ObjectCache, QuotaUsage};
 use crate::preempt::ReadyNomination;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::time::UnixMillis;
@@ -286,10 +287,27 @@ impl<'a> AllocationRound<'a> {
         offers.extend_draft(&mut context, key, more, reserved);
     }
 
-    fn free_task_slots(&self, framework: &CachedFramework, pool: &str) -> Option<usize> {
-        self.allocator
-            .offers
-            .free_task_slots(self.allocator.shares(), framework, pool)
+    /// Whether a limit leaves the framework nothing to start on a further offer.
+    fn is_at_limit(&self, framework: &CachedFramework, pool: &str) -> bool {
+        limit_on_offers(self.cache, self.allocator.shares(), framework, pool).is_some()
+    }
+
+    /// Whether a quota would refuse the unit, or its executor is being bound with an earlier task.
+    fn must_wait(&self, unit: &SchedulingUnit) -> bool {
+        let bindings = &self.allocator.pending_bindings;
+        let being_bound = |namespace: &str| {
+            let tasks = bindings
+                .iter()
+                .filter(|(key, _)| *key.namespace == *namespace);
+            let tasks = tasks.filter_map(|(key, _)| Some(&**self.cache.tasks.get(key)?));
+            QuotaUsage::of(tasks.filter(|task| task.waiting_launch.is_some()))
+        };
+        let mut launches = unit
+            .tasks
+            .iter()
+            .filter(|task| task.waiting_launch.is_some());
+        launches.any(|task| bindings.get(&task.key).is_some())
+            || quota_in_way(self.cache, &unit.tasks, being_bound).is_some()
     }
 
     fn would_refuse_again(&self, to: &OfferRecipient, agent: &ObjectName) -> bool {

@@ -95,7 +95,7 @@ impl ControllerCore {
             ..
         } = self.allocator.parts();
         let context = PreemptionContext {
-            outdated: demands.outdated(),
+            demands,
             cache: &self.cache,
             ledger,
             shares,

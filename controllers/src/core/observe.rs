@@ -97,6 +97,12 @@ impl ControllerCore {
             CacheChange::Reservation(delta) => {
                 self.allocator.observe_reservation(&self.cache, delta)
             }
+            CacheChange::Quota(delta) if self.allocator.depends_on_quota(&delta.latest().key) => {
+                self.allocator.mark_freed();
+                self.explainer.invalidate();
+                self.placeholder_explainer.invalidate();
+                Vec::new()
+            }
             CacheChange::Volume(delta) => self.allocator.observe_volume(delta),
             CacheChange::Offer(delta) => {
                 self.allocator.request_round();
@@ -142,7 +148,7 @@ impl ControllerCore {
             && !old.is_some_and(CachedTask::is_active)
             && !self.allocator.offers().is_empty()
         {
-            writes.extend(self.allocator.rescind_beyond_cap(pool));
+            writes.extend(self.allocator.rescind_at_cap(&self.cache, pool));
         }
         writes
     }

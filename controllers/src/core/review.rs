@@ -43,12 +43,10 @@ impl ControllerCore {
         };
 
         let refusals = refused.into_iter().map(|((at, n), obstacle)| {
-            let CheckedLaunch {
-                agent, pool, tasks, ..
-            } = &launches[at];
+            let CheckedLaunch { agent, tasks, .. } = &launches[at];
             let (task, _) = &tasks[n];
             if !dry_run && let LaunchObstacle::Placement(obstacle) = &obstacle {
-                self.allocator.record_refusal(task, &pool.name, obstacle);
+                self.allocator.record_refusal(task, obstacle);
             }
             let subject = format!("task {}", task.key.name);
             let refusal = self.describe_refusal(agent, &task.key.namespace, &subject, &obstacle);
@@ -150,6 +148,11 @@ impl ControllerCore {
         match obstacle {
             LaunchObstacle::NotPending => RefusalCause::TaskNotPending
                 .because(format!("{subject} is being launched by another request")),
+            LaunchObstacle::TooManyWaiting(max) => {
+                RefusalCause::MaxRunningReached.because(format!(
+                    "{subject} cannot start now, and {max} launches of the namespace wait already"
+                ))
+            }
             LaunchObstacle::Shortfall(all) => AcceptRefusal::shortfall(all),
             LaunchObstacle::Placement(PlacementObstacle::Infeasible(unmet)) => {
                 unsuitable(&agent.name, unmet)

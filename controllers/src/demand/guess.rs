@@ -52,7 +52,15 @@ pub(super) fn size(
         {
             size.set(name, size.get(name).min(max));
         }
-        Some(size)
+        // At a full quota the guess keeps its size, so that its explanation names the quota.
+        let allowed =
+            (view.cache).clamp_to_quota(&framework.key, size.clone(), &Resources::default());
+        let is_lost = |name: &str| allowed.get(name).is_zero() && !size.get(name).is_zero();
+        Some(if is_lost(CPUS) || is_lost(MEM) {
+            size
+        } else {
+            allowed
+        })
     })
 }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use manifests::duration::Span;
 use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
-use manifests::resources::{CPUS, Milli, Resources};
+use manifests::resources::Resources;
 
 use super::coverage::OfferedSlot;
 use crate::ledger::Ledger;
@@ -51,6 +51,10 @@ pub(crate) struct OfferHistory {
     pub(super) requested_left: u32,
     /// Whether its last demand was stated, and not inferred.
     pub(super) is_stated: bool,
+    /// How many offers it has had since it last asked for some, by connecting or reviving.
+    pub(super) offer_count: u32,
+    /// The shortest time that it has taken to launch tasks on an offer.
+    pub(super) quickest_accept: Option<Span>,
     declined: VecDeque<Declined>,
     /// How many offers in a row it has let expire.
     pub(super) expiries: u32,
@@ -116,6 +120,7 @@ impl OfferHistory {
         let is_revived = new.demand.is_wider_than(&old.demand);
         if is_revived || old.stream_id() != new.stream_id() {
             self.declined.clear();
+            self.offer_count = 0;
         }
         if is_revived || is_requested || old.demand.tasks != new.demand.tasks {
             self.end_pauses();
@@ -189,10 +194,13 @@ impl OfferHistory {
                 .as_ref()
                 .is_none_or(|last| last.started_at <= task.started_at)
             {
+                let had_waited =
+                    (delta.old.as_ref()).is_some_and(|old| old.waiting_launch.is_some());
+                let is_new = !was_pending || had_waited;
                 self.last_launch = Some(Launch {
                     started_at: task.started_at,
                     is_revocable: !VictimRank::from_task(task).non_revocable,
-                    size: (!was_pending).then(|| task.charged_resources().without_ports()),
+                    size: is_new.then(|| task.charged_resources().without_ports()),
                     executor: task.executor.as_ref().map(|name| task.key.sibling(name)),
                 });
             }
@@ -225,18 +233,6 @@ impl OfferHistory {
         })
     }
 
-    /// Returns the CPUs of the task that it launched last.
-    pub(super) fn launched_cpus(&self) -> Option<Milli> {
-        Some(
-            self.last_launch
-                .as_ref()?
-                .size
-                .clone()?
-                .into_regular()
-                .get(CPUS),
-        )
-    }
-
     /// Returns the size of the task that it launched last, with its executor.
     pub(super) fn launched_size(&self, cache: &ObjectCache) -> Option<Resources> {
         let launch = self.last_launch.as_ref()?;
@@ -267,6 +263,10 @@ impl OfferHistory {
             OfferOutcome::Rescinded => self.expiries,
             OfferOutcome::Accepted | OfferOutcome::Declined => 0,
         };
+        if outcome == OfferOutcome::Accepted {
+            let took = now.saturating_since(offer.created_at);
+            self.quickest_accept = Some(self.quickest_accept.map_or(took, |known| known.min(took)));
+        }
         // The offers of one preemption count once.
         let counts = offer.was_freed && self.wasted_at.is_none_or(|at| at < offer.created_at);
         match outcome {

@@ -25,6 +25,7 @@ use crate::model::{
     CachedFramework, CachedPool, CachedTask, DeclaredTasks, MesosAckState, offerable_size,
     sum_scalars,
 };
+use crate::object_cache::QuotaUsage;
 use crate::preempt::may_preempt;
 use crate::queue::{SchedulingUnit, TaskClass};
 use crate::time::UnixMillis;
@@ -93,7 +94,11 @@ pub(super) fn wanted(
     let pending = inference.pending(demand.next_class);
     let stated = match pending {
         Some(_) => Some((DemandSource::Pending, Vec::new())),
-        None if inference.pools.is_empty() || !framework.wants_grants() => {
+        // Waiting launches are in the queue themselves.
+        None if inference.pools.is_empty()
+            || !framework.wants_grants()
+            || view.cache.has_waiting_launches(&framework.key) =>
+        {
             return Wanted::default();
         }
         None => inference.stated(),
@@ -267,7 +272,12 @@ impl Inference<'_> {
             let growth = (self.history.running / RUNNING_PER_WANTED).max(1);
             growth.max(self.count_within_guarantee(&task.shape.resources))
         });
-        std::iter::repeat_n(Arc::new(task), count.min(WAITING_MAX) as usize).collect()
+        // Nothing is freed for tasks that a quota would refuse. One stays, to be explained.
+        let each = QuotaUsage::of([&task]);
+        let allowed = (self.view.cache).count_within_quota(&task.key.namespace, &each);
+        let allowed = allowed.and_then(|allowed| u32::try_from(allowed.max(1)).ok());
+        let count = count.min(allowed.unwrap_or(u32::MAX)).min(WAITING_MAX);
+        std::iter::repeat_n(Arc::new(task), count as usize).collect()
     }
 
     fn count_within_guarantee(&self, size: &Resources) -> u32 {

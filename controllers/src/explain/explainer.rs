@@ -170,6 +170,7 @@ impl Explainer {
                     | CacheChange::AgentGroup(_)
                     | CacheChange::DaemonSet(_)
                     | CacheChange::Job(_)
+                    | CacheChange::Quota(_)
             );
             self.changes +=
                 u64::from(!is_idle || change.alters_pool_access() || change.alters_topology());

@@ -7,8 +7,11 @@ use manifests::duration::Span;
 use manifests::kinds::Scheduler;
 use serde_json::Value;
 
+use super::quota::explain_count_limit;
 use crate::allocator::DeclineFilters;
+use crate::count_limits::limit_on_offers;
 use crate::demand::Demands;
+use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectName, OfferRequirements};
 use crate::object_cache::ObjectCache;
@@ -28,6 +31,7 @@ const LONG_FILTER: Span = Span::from_secs(10);
 pub(crate) fn offered_condition(
     cache: &ObjectCache,
     ledger: &Ledger,
+    shares: &Shares,
     filters: &DeclineFilters,
     demands: &Demands,
     framework: &CachedFramework,
@@ -38,6 +42,7 @@ pub(crate) fn offered_condition(
     }
     let obstacle = obstacle(framework)
         .or_else(|| all_pools_closed(cache, framework))
+        .or_else(|| limit_reached(cache, shares, framework))
         .or_else(|| {
             Some((
                 "Waiting",
@@ -99,6 +104,22 @@ fn chooses_agents(framework: &CachedFramework) -> Option<ReasonAndMessage> {
     let text = "it has suppressed offers, because its scheduler chooses among all agents";
     let chooses = framework.demand.chooses_agents;
     chooses.then(|| ("Suppressed", text.to_owned()))
+}
+
+/// Returns the first pool's limit, if a Mesos framework has reached one in each of its pools.
+fn limit_reached(
+    cache: &ObjectCache,
+    shares: &Shares,
+    framework: &CachedFramework,
+) -> Option<ReasonAndMessage> {
+    let pools = framework.unsuppressed_pools();
+    let limits: Option<Vec<_>> = pools
+        .map(|pool| limit_on_offers(cache, shares, framework, pool))
+        .collect();
+    Some((
+        "LimitReached",
+        explain_count_limit(*limits?.first()?).summary,
+    ))
 }
 
 /// Describes the pools for which the framework receives no offers.

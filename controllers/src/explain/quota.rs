@@ -9,9 +9,10 @@ use super::agent_scan::ScanRequest;
 use super::explainer::ExplainContext;
 use super::obstacle_text::describe_starved;
 use super::summary::{never, single_cause};
+use crate::count_limits::{CountLimit, blocking_quota};
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{CachedPool, sum_scalars};
-use crate::object_cache::ObjectCache;
+use crate::object_cache::{ExceededQuota, ObjectCache, QuotaUsage};
 use crate::placement::{HoldBypass, PackingResult, PackingSlot, check_suitability, pack};
 use crate::queue::SchedulingUnit;
 use crate::soft_holds::can_ever_fit;
@@ -268,6 +269,46 @@ pub(super) fn explain_limit(
         [] | [_] => format!("{ending} of pool {pool} to end, or its limit to be raised"),
     };
     Some(single_cause(Cause::QuotaLimit, detail, Some(remedy)))
+}
+
+/// Explains a unit that a ResourceQuota would refuse.
+pub(super) fn explain_quota(cache: &ObjectCache, unit: &SchedulingUnit) -> Option<Explanation> {
+    let exceeded = blocking_quota(cache, &unit.tasks)?;
+    let usage = QuotaUsage::of(unit.tasks.iter().map(Arc::as_ref));
+    if usage.amount(exceeded.entry) <= exceeded.entry.hard {
+        return Some(explain_count_limit(CountLimit::Quota(exceeded)));
+    }
+    let text = format!(
+        "{} needs more than {}",
+        requester(unit),
+        describe_quota(exceeded)
+    );
+    Some(never(
+        Cause::QuotaLimit,
+        &text,
+        "that quota to be raised".to_owned(),
+    ))
+}
+
+/// Names the limit, and what ends the wait for it.
+pub(super) fn explain_count_limit(limit: CountLimit<'_>) -> Explanation {
+    match limit {
+        CountLimit::Cap(pool, cap) => explain_cap(pool, cap),
+        CountLimit::Quota(exceeded) => {
+            let namespace = &exceeded.quota.key.namespace;
+            let detail = format!("too little is left of {}", describe_quota(exceeded));
+            let remedy =
+                format!("tasks of namespace {namespace} to end, or that quota to be raised");
+            single_cause(Cause::QuotaLimit, detail, Some(remedy))
+        }
+    }
+}
+
+fn describe_quota(ExceededQuota { quota, entry }: ExceededQuota<'_>) -> String {
+    format!(
+        "the limit {}={} of ResourceQuota {}",
+        entry.name, entry.hard_text, quota.key.name
+    )
 }
 
 fn explain_cap(pool: &str, cap: usize) -> Explanation {

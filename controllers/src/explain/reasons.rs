@@ -144,6 +144,17 @@ pub(super) fn precheck(
         let text = format!("its resource request is invalid: {error}");
         return Precheck::explained(single_cause(Cause::TooLarge, text, None));
     }
+    if unit
+        .tasks
+        .iter()
+        .any(|task| task.waiting_launch.is_some() && task.outdated)
+    {
+        let text = "its spec was changed after its launch, so it is dropped".to_owned();
+        return Precheck::explained(single_cause(Cause::Group, text, None));
+    }
+    if let Some(explanation) = super::quota::explain_quota(cache, &unit) {
+        return Precheck::explained(explanation);
+    }
     let missing = unit.tasks.iter().find_map(|task| {
         explain_volumes(cache, &task.shape).or_else(|| explain_reservation(cache, cached, task))
     });

@@ -126,6 +126,8 @@ pub struct CachedTask {
     /// The acknowledgement state, which determines when the task can be removed. Set only for a
     /// task of a Mesos framework.
     pub mesos: Option<MesosAckState>,
+    /// Set if its Mesos framework has launched it, and a limit has not let it start yet.
+    pub waiting_launch: Option<Box<WaitingLaunch>>,
     /// The Task of its Mesos executor. For an executor, its own name.
     pub executor: Option<ObjectName>,
     /// Set only for the task of a Pod.
@@ -154,6 +156,19 @@ pub struct CachedRunTerms {
     pub grace_max: Option<Span>,
     /// The time limit that the spec requests, if that of the run is shorter.
     pub wanted_limit: Option<Span>,
+}
+
+/// What the accept of a waiting launch has decided.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WaitingLaunch {
+    /// The agent of the offer.
+    pub agent: ObjectName,
+    /// The pool of the offer.
+    pub pool: ObjectName,
+    /// The Mesos task group with which it starts.
+    pub group: Option<ObjectName>,
+    /// Its `spec.limits`, which quotas count.
+    pub limits: Resources,
 }
 
 /// What the controllers need to know about a task's Pod.

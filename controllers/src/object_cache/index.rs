@@ -143,7 +143,7 @@ impl ObjectCache {
         self.index.topology
     }
 
-    fn lookup_tasks<'a>(
+    pub(super) fn lookup_tasks<'a>(
         &'a self,
         keys: Option<&'a BTreeSet<ObjectKey>>,
     ) -> impl Iterator<Item = &'a Arc<CachedTask>> {
@@ -268,7 +268,7 @@ impl CacheIndex {
     }
 }
 
-fn unlink<K: Eq + Hash>(
+pub(super) fn unlink<K: Eq + Hash>(
     index: &mut HashMap<K, BTreeSet<ObjectKey>>,
     at: Option<&K>,
     key: &ObjectKey,

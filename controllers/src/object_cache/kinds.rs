@@ -23,12 +23,14 @@ use super::failures::FailureIndex;
 use super::index::CacheIndex;
 use super::placeholders::Placeholders;
 use super::pool_access::NamespacePoolIndex;
+use super::quotas::QuotaUsageIndex;
 use super::victim_index::VictimIndex;
+use super::waiting_launches::WaitingLaunchIndex;
 use super::{AssumedEvictions, KindCache, ListWatchEvent, ObjectDelta};
 use crate::model::{
     CacheKey, Cacheable, CachedAgent, CachedFramework, CachedGroup, CachedJob, CachedMeta,
-    CachedOffer, CachedPool, CachedReservation, CachedTask, HasMeta, ObjectName, ObjectRef,
-    RawObject, ResourceType, ShapeInterner,
+    CachedOffer, CachedPool, CachedQuota, CachedReservation, CachedTask, HasMeta, ObjectName,
+    ObjectRef, RawObject, ResourceType, ShapeInterner,
 };
 use crate::time::UnixMillis;
 
@@ -39,6 +41,7 @@ macro_rules! table {
         $make! {
             pools: Pool = CachedPool,
             frameworks: Framework = CachedFramework,
+            quotas: Quota = CachedQuota,
             tasks: Task = CachedTask,
             groups: Group = CachedGroup,
             jobs: Job = CachedJob,
@@ -93,6 +96,8 @@ macro_rules! make {
             )*
             pub(super) index: CacheIndex,
             pub(super) ranks: VictimIndex,
+            pub(super) quota_usage: QuotaUsageIndex,
+            pub(super) launches: WaitingLaunchIndex,
             pub(super) failures: FailureIndex,
             pub(super) confinements: NamespacePoolIndex,
             /// Tasks whose eviction is decided but not yet observed.

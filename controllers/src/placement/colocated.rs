@@ -8,7 +8,7 @@ use manifests::ports::HostPortRequest;
 use manifests::resources::Resources;
 
 use super::{HoldBypass, PlacementRequest, TopologyDomain};
-use crate::model::{CachedPool, CachedTask, ObjectName, TaskShape};
+use crate::model::{CachedPool, CachedTask, ObjectName, ReservedParts, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::repels;
 
@@ -74,6 +74,7 @@ impl<'a> ColocatedRequest<'a> {
             } else {
                 None
             },
+            accepted_parts: self.accepted_parts(),
             framework: framework.map(Arc::as_ref),
             pool_tolerations: &pool.tolerations,
             shapes: self.shapes().collect(),
@@ -149,6 +150,16 @@ impl<'a> ColocatedRequest<'a> {
     fn chosen_agent(&self) -> Option<&ObjectName> {
         let mut choices = self.tasks.iter().filter_map(|task| task.choice.as_ref());
         Some(&choices.next()?.agent)
+    }
+
+    fn accepted_parts(&self) -> Option<ReservedParts> {
+        self.tasks.first()?.waiting_launch.as_ref()?;
+        let mut sums = ReservedParts::new();
+        for (key, part) in self.tasks.iter().flat_map(|task| &task.reserved) {
+            let sum = sums.entry(key.clone()).or_default();
+            *sum = sum.saturating_add(part);
+        }
+        Some(sums)
     }
 
     fn shapes(&self) -> impl Iterator<Item = &TaskShape> {

@@ -8,7 +8,7 @@ use manifests::resources::Resources;
 use super::{PlacementObstacle, PlacementRequest};
 use crate::evict::reservable_at_start;
 use crate::ledger::{AgentAccount, Booking, ResourceSource, SoftHoldOwner, is_within};
-use crate::model::{CachedReservation, ObjectKey, ReservationHold, sum_scalars};
+use crate::model::{CachedReservation, ObjectKey, ReservationHold, ReservedParts, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::time::UnixMillis;
 
@@ -34,6 +34,9 @@ pub(super) fn find(
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
 ) -> Result<ResourceSource, PlacementObstacle> {
+    if let Some(parts) = &request.accepted_parts {
+        return find_accepted(account, request, parts);
+    }
     let usable = |is_own: bool| {
         // A task uses its own reservation before those that others could use.
         let kept = account.holds().iter();
@@ -97,6 +100,33 @@ pub(super) fn barred(
             PlacementObstacle::OutsideReservation,
         ),
     }
+}
+
+/// Checks the sources that a Mesos framework has named for its waiting launches. Returns one of the
+/// reservations, if there are any, so that limits do not count their resources twice.
+fn find_accepted(
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+    parts: &ReservedParts,
+) -> Result<ResourceSource, PlacementObstacle> {
+    let mut free = account.free(&None).into_owned();
+    let mut source = None;
+    // A reservation that has ended has left its resources unreserved.
+    for (key, part) in parts
+        .iter()
+        .filter(|(key, _)| account.holds().contains_key(*key))
+    {
+        source = Some(key.clone());
+        if !account.free(&source).contains(part) {
+            return Err(PlacementObstacle::Insufficient);
+        }
+        free = free.saturating_add(part);
+    }
+    if !request.fits(&free) {
+        return Err(PlacementObstacle::Insufficient);
+    }
+    check_holds(account, request, &None, &free)?;
+    Ok(source)
 }
 
 /// Whether the request fits in the reservation, if the kinds of resource that it lacks are taken from the

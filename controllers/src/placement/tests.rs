@@ -46,6 +46,7 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         framework: None,
         pinned_agent: None,
         chosen_agent: None,
+        accepted_parts: None,
         domain: None,
         failures: None,
         strategy,

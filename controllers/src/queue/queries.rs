@@ -160,8 +160,8 @@ impl SchedulingQueue {
                     matches!(class, TaskClass::Shape(_) | TaskClass::Chosen(..))
                 });
                 let later = later.filter_map(|key| cache.queued_task(key));
-                let later =
-                    later.map(|task| queue.as_offered(cache, SchedulingUnit::single(class, task)));
+                let later = later.filter_map(|task| SchedulingUnit::of_task(cache, class, task));
+                let later = later.map(|unit| queue.as_offered(cache, unit));
                 queue.next_unit(cache, class).into_iter().chain(later)
             })
     }

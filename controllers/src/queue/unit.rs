@@ -9,7 +9,7 @@ use manifests::resources::{CPUS, Milli, Resources};
 
 use super::TaskClass;
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, sum_scalars, with_cpus};
-use crate::object_cache::VictimRank;
+use crate::object_cache::{ObjectCache, VictimRank};
 use crate::placement::ColocatedRequest;
 use crate::time::UnixMillis;
 
@@ -38,6 +38,21 @@ impl SchedulingUnit {
         }
     }
 
+    /// Like [`Self::single`]. A waiting launch starts with its Mesos task group and its executor, and has no
+    /// unit while one of them is missing.
+    pub(super) fn of_task(
+        cache: &ObjectCache,
+        class: &TaskClass,
+        task: &Arc<CachedTask>,
+    ) -> Option<Self> {
+        let mut unit = Self::single(class, task);
+        if task.waiting_launch.is_some() {
+            unit.tasks = cache.launch_unit(task)?;
+            unit.colocated = unit.tasks.len() > 1;
+        }
+        Some(unit)
+    }
+
     /// For a placeholder whose size is a guess, returns the unit with a quarter less, in whole CPUs.
     #[must_use]
     pub(crate) fn smaller_guess(&self) -> Option<Self> {
@@ -61,7 +76,10 @@ impl SchedulingUnit {
             let has_opted_in = pool.is_revocable || !VictimRank::from_task(task).non_revocable;
 
             // A critical task must not lose its CPUs. One task that does not qualify rules out its gang.
-            let is_eligible = !task.is_placeholder() && !task.shape.is_critical();
+            // The accept of a waiting launch has decided on its kind of CPUs.
+            let is_eligible = !task.is_placeholder()
+                && !task.shape.is_critical()
+                && task.waiting_launch.is_none();
             (has_opted_in && is_eligible)
                 .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
         });
@@ -116,7 +134,9 @@ impl SchedulingUnit {
     #[must_use]
     pub(crate) fn members(&self, cluster: &Resources) -> Option<Vec<ColocatedRequest<'_>>> {
         let is_blocked = |task: &Arc<CachedTask>| {
-            task.request_error.is_some() || task.shape.blocked_claim().is_some()
+            task.request_error.is_some()
+                || task.shape.blocked_claim().is_some()
+                || task.waiting_launch.is_some() && task.outdated
         };
         if self.tasks.iter().any(is_blocked) {
             return None;
@@ -184,7 +204,7 @@ impl SchedulingUnit {
         })
     }
 
-    /// Returns the number of its tasks that count against `maxRunning`. A reservation runs none.
+    /// Returns the number of its tasks that count against `maxRunning`. Executors do not, and a reservation runs none.
     #[must_use]
     pub(crate) fn running_count(&self) -> usize {
         let owner = self
@@ -193,7 +213,7 @@ impl SchedulingUnit {
             .and_then(|task| task.key.placeholder_owner());
         match owner {
             Some(("reservation", _)) => 0,
-            Some(_) | None => self.tasks.len(),
+            Some(_) | None => self.tasks.iter().filter(|task| !task.is_executor()).count(),
         }
     }
 

@@ -95,6 +95,10 @@ impl Reconciler for CountsReconciler {
             }
             CacheChange::Framework(delta) => self.observe_framework(delta),
             CacheChange::Pool(delta) => self.observe_pool(delta),
+            CacheChange::Quota(_) => {
+                self.dirty = true;
+                self.offers.mark_all();
+            }
             CacheChange::Agent(delta) => {
                 self.resized |= is_resized(delta);
                 self.dirty = true;
@@ -262,6 +266,7 @@ impl CountsReconciler {
             offered_condition(
                 cache,
                 cluster.ledger,
+                cluster.shares,
                 cluster.filters,
                 cluster.demands,
                 framework,

@@ -399,12 +399,11 @@ pub(super) fn is_acknowledged(cache: &ObjectCache, task: &CachedTask) -> bool {
     revision.is_some_and(|revision| task.meta.version <= revision)
 }
 
-/// Whether the task has acknowledged updates that no stream of its framework is left to remove.
+/// Whether the task has updates that nobody is left to acknowledge or remove.
 fn needs_trim(cache: &ObjectCache, task: &CachedTask) -> bool {
     task.mesos.is_some_and(|acks| !acks.all_acked)
         && task.state.is_terminal()
         && framework_has_ended(cache, task)
-        && is_acknowledged(cache, task)
 }
 
 /// Whether the task was launched just after its Mesos framework was deleted. Such a task has no

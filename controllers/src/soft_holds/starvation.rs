@@ -21,6 +21,7 @@ use manifests::resources::Resources;
 
 use self::plan::HoldPlanner;
 use super::runs::{ExpectedRuns, LATE_END};
+use crate::count_limits::blocking_quota;
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{Ledger, SoftHoldOwner, StarvedId};
 use crate::model::{CachedTask, ObjectKey, ObjectName};
@@ -241,6 +242,10 @@ impl StarvationHolds {
                 let Some(unit) = queue.peek_unit(cache, key, class) else {
                     continue;
                 };
+                // No capacity would help it.
+                if blocking_quota(cache, &unit.tasks).is_some() {
+                    continue;
+                }
                 let due_at = unit.wait_start().saturating_add(wait);
                 if now < due_at {
                     self.due_at = self.due_at.into_iter().chain([due_at]).min();

@@ -21,7 +21,7 @@ pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
 const UNUSED_AFTER: Span = Span::from_secs(5);
 
 /// How long an offer is protected.
-const PROTECTED_FOR: Span = Span::from_secs(30);
+pub(crate) const PROTECTED_FOR: Span = Span::from_secs(30);
 
 /// The allocator's view of an offer's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +84,8 @@ pub struct TrackedOffer {
     pub(crate) held: Option<Box<(Resources, UnixMillis)>>,
     /// The classes of the pending tasks that count on it.
     pub(crate) fitting: Vec<TaskClass>,
-    /// How many Mesos tasks it is sized for under its pool's `maxRunning`.
-    pub(crate) task_slots: usize,
+    /// What the waiting launches of its accept request, if there are any. It is not charged, and not declined.
+    pub(crate) waiting: Option<Box<Resources>>,
     /// Whether an accept of it has been allowed, and so may commit at any moment.
     pub(crate) is_reviewed: bool,
     /// The uids of the tasks of such accepts.
@@ -144,7 +144,7 @@ impl TrackedOffer {
             freed_for_priority: None,
             held: None,
             fitting: Vec::new(),
-            task_slots: 0,
+            waiting: None,
             is_reviewed: false,
             assumed: BTreeSet::new(),
             filter_until: UnixMillis::EPOCH,
@@ -351,7 +351,8 @@ impl TrackedOffer {
         let OfferState::Accepted(launched) = &self.phase else {
             return self.resources.clone();
         };
-        let taken = launched.iter().fold(Resources::default(), |sum, task| {
+        let waiting = self.waiting.as_deref().cloned().unwrap_or_default();
+        let taken = launched.iter().fold(waiting, |sum, task| {
             match self.launched_state(cache, task) {
                 LaunchedTaskState::Bound(resources) | LaunchedTaskState::Pending(resources) => {
                     sum.saturating_add(&resources)

@@ -14,6 +14,7 @@ mod failover;
 mod frameworks;
 mod jvm;
 mod lifecycle;
+mod limits;
 mod pods;
 mod protocol;
 mod revocable;
@@ -99,6 +100,11 @@ fn trials() -> Vec<Trial> {
         .chain(volumes::trials())
         .chain(tasks::trials())
         .chain(third_party::trials())
-        .chain([demand::trial(), revocable::trial(), jvm::trial()])
+        .chain([
+            demand::trial(),
+            limits::trial(),
+            revocable::trial(),
+            jvm::trial(),
+        ])
         .collect()
 }

@@ -38,7 +38,7 @@ pub(crate) enum MesosTaskList {
     Completed,
 }
 
-/// A task that is or was bound to an agent.
+/// A task that is or was bound to an agent, or was launched on one and waits for a limit.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct MesosTaskSummary {
     /// Task or executor.
@@ -95,14 +95,21 @@ fn reserved_parts(task: &Task) -> Vec<(String, Resources)> {
 }
 
 impl MesosTaskSummary {
-    /// Summarizes a task. Returns `None` for a task that is not bound to an agent, because Mesos
-    /// has no pending tasks.
+    /// Summarizes a task. Returns `None` for a task that has not been launched, because Mesos has no
+    /// pending tasks. A waiting launch stays `Pending`, so it shows as staging and uses no resources.
     pub(crate) fn from_task(task: &Task) -> Option<Self> {
         let status = task.status.as_ref()?;
-        if status.state == TaskState::Pending {
+        let choice = task.spec.mesos.as_ref().and(status.choice.as_ref());
+        if status.state == TaskState::Pending && choice.is_none() {
             return None;
         }
-        let agent = task.spec.agent.as_ref().or(status.agent.as_ref())?;
+        let chosen = choice.map(|choice| &choice.agent);
+        let agent = task
+            .spec
+            .agent
+            .as_ref()
+            .or(status.agent.as_ref())
+            .or(chosen)?;
         let own = task.metadata.name.as_deref()?;
         let namespace = task.metadata.namespace.as_deref().unwrap_or_default();
         let mesos = task.spec.mesos.as_ref();
@@ -138,7 +145,7 @@ impl MesosTaskSummary {
                 mesos.is_some(),
             ),
             agent: agent.clone(),
-            pool: task.spec.pool.clone(),
+            pool: task.spec.pool.clone().or_else(|| choice?.pool.clone()),
             executor: executor_id.map(str::to_owned),
             state: status.state,
             resources: task.spec.resources.exact().unwrap_or_default(),

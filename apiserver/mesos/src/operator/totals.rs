@@ -56,7 +56,12 @@ impl UsageTotals<'_> {
             add(&mut self.used, &summary.resources);
         }
         if summary.is_task() {
-            *self.states.entry(summary.state).or_default() += 1;
+            let state = if summary.state == TaskState::Pending {
+                TaskState::Staging
+            } else {
+                summary.state
+            };
+            *self.states.entry(state).or_default() += 1;
         }
     }
 }

@@ -156,7 +156,8 @@ fn is_temporary(cause: &StatusCause) -> bool {
             | RefusalCause::MaxRunningReached,
         ) => true,
         Some(RefusalCause::InsufficientResources) => cause.field.ends_with("spec.network"),
-        Some(_) | None => false,
+        Some(_) => false,
+        None => cause.reason == "NamespaceFull",
     }
 }
 

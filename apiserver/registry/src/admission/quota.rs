@@ -28,7 +28,8 @@ pub(crate) mod work_record;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use displacement::NewWork;
+use displacement::{NewWork, NewWorkClass};
+use displacement_plan::DisplacementPlan;
 use k8s_openapi::api::core::v1::ScopeSelector;
 use manifests::kinds::GROUP;
 use manifests::resources::Milli;
@@ -168,6 +169,45 @@ pub(crate) fn charge(
         }
     }
     Ok(())
+}
+
+/// Checks that a task names the resources that the quotas count, without charging it.
+///
+/// # Errors
+/// As for [`charge`].
+pub(crate) fn check_specified(staged: &StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
+    let usage = change.task_usage(change.new);
+    for quota in staged.list(&keys::object("", QUOTAS, Some(change.namespace), "")) {
+        charges_for(&object::decode(&quota), change, usage.as_ref(), None)?;
+    }
+    Ok(())
+}
+
+/// Charges the task of a Mesos framework that starts now, as a new object.
+///
+/// # Errors
+/// As for [`charge`]. Some quotas may have been charged, which their next recount corrects.
+pub(crate) fn charge_launch(
+    staged: &mut StagedTxn,
+    plan: &DisplacementPlan,
+    namespace: &str,
+    task: &Value,
+) -> Result<(), String> {
+    let change = QuotaChange {
+        group: GROUP,
+        plural: "tasks",
+        namespace,
+        old: None,
+        new: task,
+        priority_class: None,
+    };
+    let work = NewWork {
+        plan,
+        namespace,
+        class: NewWorkClass::Run,
+        job: None,
+    };
+    charge(staged, &change, &work)
 }
 
 /// Like [`apply_charges`], after other work has given way.

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::GROUP;
 use objects::keys;
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
 use serde_json::json;
 
 use crate::admission::quota::displacement::{NewWork, NewWorkClass};
@@ -41,6 +41,11 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
     };
     let work = new_work(request)?;
     work.announce(&change);
+    if request.context.defers_quota {
+        quota::check_specified(request.staged, &change).map_err(|text| request.forbidden(&text))?;
+        let charged = quota::stored_bytes::charge(request.staged, &change, &work);
+        return charged.map_err(|text| namespace_full(request.forbidden(&text)));
+    }
     let charged = match request.write.subresource.as_str() {
         "" => quota::charge(request.staged, &change, &work)
             .and_then(|()| quota::stored_bytes::charge(request.staged, &change, &work)),
@@ -49,6 +54,16 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         _ => quota::stored_bytes::charge(request.staged, &change, &work),
     };
     charged.map_err(|text| request.forbidden(&text))
+}
+
+/// Marks a refusal as one that says nothing against the task, so that its framework may launch it again.
+fn namespace_full(failure: StatusError) -> StatusError {
+    let cause = StatusCause {
+        reason: "NamespaceFull",
+        message: failure.message().to_owned(),
+        field: String::new(),
+    };
+    failure.with_causes(vec![cause])
 }
 
 /// Checks that the Reservations of a namespace hold no more than its tasks may request.

@@ -1,4 +1,5 @@
-//! `accept` and `decline` of an Offer. Accepting binds tasks to the offer's agent, all or none.
+//! `accept` and `decline` of an Offer. Accepting binds tasks to the offer's agent, all or none. Only the new
+//! tasks of a Mesos framework may wait for a limit instead (`waiting.rs`).
 
 pub(crate) mod bind;
 
@@ -17,13 +18,15 @@ mod conversion;
 mod fit;
 mod mesos_origin;
 mod review;
+mod waiting;
 
 use std::sync::Arc;
 
 use bind::{AcceptedOffers, StoredOffer};
 use manifests::accept::{AcceptRefusal, RefusalCause};
 use manifests::codec;
-use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferSpec};
+use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferSpec, Task};
+use manifests::lifecycle::TaskState;
 use objects::body::ParsedBody;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
@@ -31,10 +34,12 @@ use objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
 use self::mesos_origin::MesosOrigin;
+use self::waiting::MesosLaunches;
 use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, create, versions};
 use crate::plugins::parent;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::is_waiting_launch;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// Binds the tasks in the body to the offer's agent. The allocator checks their placement before the commit.
@@ -72,6 +77,7 @@ pub(crate) fn accept(
         warnings.extend(own.iter().map(|text| format!("tasks[{n}]: {text}")));
         found.push(task);
     }
+    let mesos = MesosLaunches::select(staged, context, &launch, &acceptance, &found);
     let converted = conversion::apply(staged, write, &offer, &additional, &acceptance)
         .map_err(|cause| bind_failure(write, bind::BindError::Invalid(vec![cause])))?;
     conversion::record_operations(staged, write, acceptor, &acceptance.operations);
@@ -82,9 +88,11 @@ pub(crate) fn accept(
         additional: &additional,
         acceptor,
     };
-    let is_running = |executor: &str| launch.is_running(staged, executor);
+    let is_running =
+        |executor: &str| launch.is_running(staged, executor) || launch.is_waiting(staged, executor);
     let mut bound = bind::bind(&accepted, found, &is_running, &acceptance, context.now)
         .map_err(|refusal| bind_failure(write, refusal))?;
+    let may_wait = mesos.keep_pending(&mut bound, &offer.spec);
     let reviewed = std::mem::take(&mut bound.reviewed);
     review::record(
         staged,
@@ -92,6 +100,7 @@ pub(crate) fn accept(
         context.operation,
         &bound.available,
         reviewed,
+        may_wait,
     );
     store(staged, write, context, bound)?;
     Ok(PlannedResult::stored(write, 200, write.key(), warnings))
@@ -117,10 +126,12 @@ fn store(
 ) -> Result<(), StatusError> {
     let namespace = write.namespace.as_deref();
     for (n, mut task) in bound.tasks.into_iter().enumerate() {
-        bind_claims(staged, context, &mut task).map_err(|failure| {
-            with_cause(failure, RefusalCause::ClaimUnavailable)
-                .with_path_prefix(&format!("tasks[{n}]"))
-        })?;
+        if !is_waiting_launch(&task) {
+            bind_claims(staged, context, &mut task).map_err(|failure| {
+                with_cause(failure, RefusalCause::ClaimUnavailable)
+                    .with_path_prefix(&format!("tasks[{n}]"))
+            })?;
+        }
         let key = keys::object(GROUP, "tasks", namespace, metadata::text(&task, "name"));
         staged.put(&key, task);
     }
@@ -192,10 +203,29 @@ impl AcceptContext<'_> {
     /// Returns true if the executor is already running on the offer's agent. It does not guard the
     /// write: an executor may exit at any moment, and its agent then reports that on the task.
     fn is_running(&self, staged: &StagedTxn, executor: &str) -> bool {
-        let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), executor);
-        let item = staged.view().get(&key);
-        let task = item.and_then(|item| codec::from_slice(object::stored_json(&item)).ok());
+        let task = self.stored_task(staged, executor);
         task.is_some_and(|task| fit::is_executor(&task, self.offer, self.acceptor))
+    }
+
+    /// Returns true if an earlier accept has launched the executor on the offer's agent, and it waits.
+    fn is_waiting(&self, staged: &StagedTxn, executor: &str) -> bool {
+        self.stored_task(staged, executor).is_some_and(|task| {
+            let status = task
+                .status
+                .filter(|status| status.state == TaskState::Pending);
+            let choice = task
+                .spec
+                .mesos
+                .as_ref()
+                .and(status.and_then(|status| status.choice));
+            let agent = choice.as_ref().map(|choice| &choice.agent);
+            agent == Some(&self.offer.agent) && task.spec.framework == self.acceptor
+        })
+    }
+
+    fn stored_task(&self, staged: &StagedTxn, name: &str) -> Option<Task> {
+        let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), name);
+        codec::from_slice(object::stored_json(&staged.view().get(&key)?)).ok()
     }
 
     /// Returns the task to bind, a pending one or a new one, and warnings. New tasks are staged
@@ -214,6 +244,10 @@ impl AcceptContext<'_> {
         let task = staged
             .read(&key)
             .ok_or_else(|| changed(StatusError::not_found(&self.tasks.group_resource(), name)))?;
+        if is_waiting_launch(&task) {
+            let text = format!("task {name} was launched already, and waits for a limit");
+            return Err(changed(StatusError::conflict_text(text)));
+        }
         // Another task may have taken the parent's name since this one was created.
         let namespace = self.write.namespace.as_deref().unwrap_or_default();
         parent::check(staged, namespace, context, &task)?;
@@ -246,7 +280,9 @@ impl AcceptContext<'_> {
         // A TaskInfo has no field manager (docs/decisions/015-field-managers.md).
         let manager = context.field_manager;
         context.field_manager.tracked &= self.mesos.owner.is_none();
+        context.defers_quota = self.mesos.owner.is_some();
         let prepared = create::prepare(staged, &creation, context);
+        context.defers_quota = false;
         context.field_manager = manager;
         let (task, warnings) = prepared?;
         let key = create::store(staged, &creation, task, context)?;

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ResourceQuota, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::codec;
+use manifests::condition::Condition;
 use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::kinds::{Agent, AgentPhase, Framework, Reservation};
 use manifests::resources::Milli;
@@ -118,7 +119,7 @@ fn explained_problems(
         "Pod" | "Task" | "Deployment" => return Vec::new(),
         "Volume" if is_of_claim(object) => return Vec::new(),
         "Agent" => unreachable_agent(json, subject),
-        "Framework" => lost_scheduler(json),
+        "Framework" => framework_at_limit(&all, subject, now).or_else(|| lost_scheduler(json)),
         "HorizontalPodAutoscaler" => reported
             .next()
             .map(|_| (Health::problem("CannotScale"), Vec::new())),
@@ -145,6 +146,25 @@ fn unreachable_agent(json: &str, subject: &ObjectName) -> Option<ExplainedHealth
     let reported = conditions::agent_problems(&status.conditions).map(condition_line);
     let findings = [first].into_iter().chain(reported).collect();
     (status.phase == AgentPhase::Unreachable).then(|| (Health::problem("Unreachable"), findings))
+}
+
+/// A Mesos framework has no pending tasks that would show its wait, unless it has launched too many.
+fn framework_at_limit(
+    conditions: &[Condition],
+    subject: &ObjectName,
+    now: Timestamp,
+) -> Option<ExplainedHealth> {
+    let reason = "LimitReached";
+    let mut conditions = conditions.iter();
+    let offered = conditions.find(|condition| condition.reason.as_deref() == Some(reason))?;
+    let since = offered.last_transition_time.as_ref().map(|time| time.0);
+    let line = finding!(
+        State,
+        "{subject} gets no offers: {cause}",
+        subject,
+        cause = offered.message.as_deref().unwrap_or_default()
+    );
+    Some((Health::stuck(reason, since, now), vec![line]))
 }
 
 fn lost_scheduler(json: &str) -> Option<ExplainedHealth> {

@@ -77,6 +77,7 @@ impl ServerModel {
         allocate: &dyn Fn(&TaskSpec) -> Result<TaskAllocation, WriteRejection>,
     ) -> Result<TaskAllocation, WriteRejection> {
         let task: Task = codec::from_value(&object).map_err(invalid)?;
+        let is_waiting_launch = task.spec.mesos.is_some();
         let status = task.status.unwrap_or_default();
         if status.state != TaskState::Pending {
             return Err(rejection(409, &format!("task {key} is {}", status.state)));
@@ -85,6 +86,9 @@ impl ServerModel {
         let mut process = lifecycle::process_at_bind(&task.spec, &status);
         taken.record_ports(&mut process);
         process.revocable = binding.revocable;
+        if is_waiting_launch && let Some(accepted) = &status.process {
+            process.reserved.clone_from(&accepted.reserved);
+        }
         binding.terms.record(&task.spec, &mut process);
         let mut finalizers = task.metadata.finalizers.unwrap_or_default();
         finalizers.retain(|it| it != AGENT_FINALIZER);

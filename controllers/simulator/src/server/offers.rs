@@ -1,6 +1,6 @@
 //! `accept` and `decline` on the server model. The real allocator reviews the tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::FailureStatus;
 use controllers::effect::WriteRejection;
@@ -16,7 +16,7 @@ use manifests::resources::{Ranges, ResourceList, Resources};
 use manifests::{codec, ports};
 use serde_json::{Value, json};
 
-use super::{ServerModel, check_preconditions, invalid, key_of, rejection};
+use super::{ServerModel, check_preconditions, invalid, key_of, rejection, waiting};
 
 /// For each reservation of an accept: one of its offers, and what all of them have left.
 type OfferedSources = BTreeMap<Option<String>, (OfferSpec, Resources)>;
@@ -77,27 +77,39 @@ pub fn accept_all(
     reviewer: &mut dyn FnMut(LaunchReview) -> LaunchVerdict,
 ) -> Result<(), FailureStatus> {
     let mut refusals = Vec::new();
-    let written = server.write(|server| {
-        for operation in earlier {
-            server.apply_operation(operation)?;
-        }
-        let mut review = LaunchReview::default();
-        let mut tasks = Vec::new();
-        for (key, body) in accepts {
-            tasks.extend(accept(server, key, body, &mut review)?);
-        }
-        match (!tasks.is_empty()).then(|| reviewer(review)) {
-            None => Ok(()),
-            Some(LaunchVerdict::Allowed { terms, .. }) => tasks
-                .into_iter()
-                .try_for_each(|task| task.store(server, &terms)),
-            Some(LaunchVerdict::Refused(all)) => {
-                refusals = all;
-                Err(invalid(&refusals[0].refusal))
+    let mut capped = BTreeSet::new();
+    let written = loop {
+        let known = capped.len();
+        let written = server.write(|server| {
+            for operation in earlier {
+                server.apply_operation(operation)?;
             }
-            Some(LaunchVerdict::Unavailable) => Err(rejection(503, "the allocator is not ready")),
+            let mut review = LaunchReview::default();
+            let mut tasks = Vec::new();
+            for (key, body) in accepts {
+                tasks.extend(accept(server, key, body, &capped, &mut review)?);
+            }
+            let may_wait = waiting::may_wait(server, &review);
+            match (!tasks.is_empty()).then(|| reviewer(review)) {
+                None => Ok(()),
+                Some(LaunchVerdict::Allowed { terms, .. }) => tasks
+                    .into_iter()
+                    .try_for_each(|task| task.store(server, &terms)),
+                Some(LaunchVerdict::Refused(all)) => {
+                    capped.extend(waiting::capped(&may_wait, &all));
+                    refusals = all;
+                    Err(invalid(&refusals[0].refusal))
+                }
+                Some(LaunchVerdict::Unavailable) => {
+                    Err(rejection(503, "the allocator is not ready"))
+                }
+            }
+        });
+        if capped.len() == known {
+            break written;
         }
-    });
+        refusals.clear();
+    };
     written.map_err(|WriteRejection { code, message, .. }| {
         let causes = refusals.iter().map(|LaunchRefusal { launch, refusal }| {
             let field = match earlier.len() + accepts.len() {
@@ -112,11 +124,12 @@ pub fn accept_all(
     })
 }
 
-/// Stores the offers as accepted, and adds their tasks to the review.
+/// Stores the offers as accepted, and adds their tasks to the review. The `capped` ones wait.
 fn accept(
     server: &mut ServerModel,
     key: &ObjectKey,
     body: &Value,
+    capped: &BTreeSet<ObjectKey>,
     review: &mut LaunchReview,
 ) -> Result<Vec<ModelLaunch>, WriteRejection> {
     if body.get("conversions").is_some() {
@@ -140,16 +153,15 @@ fn accept(
     let mut launched = Vec::new();
     for (object, task) in found {
         let attempt = task.status.as_ref().map_or(0, |status| status.attempt);
-        launched.push(
-            json!({ "name": task.metadata.name, "uid": task.metadata.uid, "attempt": attempt }),
-        );
-        tasks.push(ModelLaunch::plan(
-            object,
-            task,
-            &offer,
-            &mut sources,
-            &fixed,
-        )?);
+        let entry =
+            json!({ "name": task.metadata.name, "uid": task.metadata.uid, "attempt": attempt });
+        let mut launch = ModelLaunch::plan(object, task, &offer, &mut sources, &fixed)?;
+        if capped.contains(&key_of(&launch.object)) {
+            waiting::keep_pending(&mut launch.object, &mut launch.reviewed);
+        } else {
+            launched.push(entry);
+        }
+        tasks.push(launch);
     }
     stored["status"] = json!({
         "phase": "Accepted", "launched": launched, "refuseSeconds": body["refuseSeconds"],
@@ -253,7 +265,8 @@ impl ModelLaunch {
             .record(&spec, &mut self.process);
         let others = metadata.finalizers.iter().flatten().map(String::as_str);
         let others = others.filter(|it| *it != AGENT_FINALIZER);
-        self.object["metadata"]["finalizers"] = others.chain([AGENT_FINALIZER]).collect();
+        let own = self.object["spec"].get("agent").map(|_| AGENT_FINALIZER);
+        self.object["metadata"]["finalizers"] = others.chain(own).collect();
         self.object["status"]["process"] = json!(self.process);
         server.store("tasks", &key_of(&self.object), self.object)
     }

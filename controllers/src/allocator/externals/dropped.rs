@@ -23,9 +23,6 @@ pub(super) enum DroppedLaunch {
     /// A task that met an obstacle which offers do not show: inter-task affinity, or no Pod
     /// address.
     Task(Arc<CachedTask>),
-    /// A launch that would have exceeded `maxRunning`. Has the pool, and how many more tasks the
-    /// cap allowed at that time.
-    BeyondCap(ObjectName, Option<usize>),
     /// A task of any external framework, because it would not end before a reservation starts.
     Booked,
 }
@@ -42,17 +39,13 @@ impl ExternalFrameworks {
     /// Remembers a refused task, if its framework would launch it again on a like offer.
     pub(in crate::allocator) fn record_refusal(
         &mut self,
-        accounts: &Accounts,
         task: &Arc<CachedTask>,
-        pool: &ObjectName,
         obstacle: &PlacementObstacle,
         now: UnixMillis,
     ) {
         let is_mesos = task.mesos.is_some();
         let dropped = if let PlacementObstacle::Booked(..) = obstacle {
             DroppedLaunch::Booked
-        } else if is_mesos && let PlacementObstacle::MaxRunning(_) = obstacle {
-            DroppedLaunch::BeyondCap(pool.clone(), accounts.shares.tasks_below_cap(pool, |_| 0))
         } else if is_mesos && is_hidden(obstacle) {
             DroppedLaunch::Task(Arc::clone(task))
         } else {
@@ -79,12 +72,6 @@ impl ExternalFrameworks {
                 obstacle_on(cache, &accounts.ledger, agent, &to.pool, task, now)
                     .as_ref()
                     .is_some_and(is_hidden)
-            }
-            Some((DroppedLaunch::BeyondCap(pool, before), _)) => {
-                // The group was too large for what the cap left. Withhold the pool's offers until
-                // it leaves more.
-                let left = accounts.shares.tasks_below_cap(pool, |_| 0);
-                *pool == to.pool && left.is_some() && left <= *before
             }
         }
     }
@@ -120,15 +107,6 @@ impl ExternalFrameworks {
             self.refused.get(framework),
             Some((DroppedLaunch::Booked, _))
         )
-    }
-
-    /// Ends a refusal for `maxRunning`. The framework has now made a launch that fits under the
-    /// cap, so its offers need no longer be withheld.
-    pub(crate) fn record_launch(&mut self, framework: &ObjectKey) {
-        if let Some((DroppedLaunch::BeyondCap(..), _)) = self.refused.get(framework) {
-            self.refused.remove(framework);
-            self.revive(framework);
-        }
     }
 }
 

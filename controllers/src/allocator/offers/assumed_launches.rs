@@ -11,7 +11,6 @@ use manifests::resources::Resources;
 
 use super::OfferTracker;
 use crate::allocator::accounts::Accounts;
-use crate::allocator::externals::ExternalFrameworks;
 use crate::ledger::ChargeOwner;
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectDelta;
@@ -56,17 +55,19 @@ impl OfferTracker {
         self.assumed.insert(uid, launch);
     }
 
-    /// Marks an offer whose accept was allowed, and limits how long that may take to commit.
+    /// Marks an offer whose accept was allowed, and limits how long that may take to commit. `waiting` is
+    /// what its waiting launches request.
     pub(crate) fn await_commit(
         &mut self,
-        externals: &mut ExternalFrameworks,
         key: &ObjectKey,
+        waiting: Option<Resources>,
         now: UnixMillis,
     ) {
-        self.set_task_slots(key, 0);
-        if let Some(offer) = self.index.get_mut(key).filter(|offer| !offer.is_reviewed) {
-            offer.is_reviewed = true;
-            externals.record_launch(&offer.target.framework);
+        let Some(offer) = self.index.get_mut(key) else {
+            return;
+        };
+        offer.waiting = waiting.map(Box::new);
+        if !std::mem::replace(&mut offer.is_reviewed, true) {
             self.index.set_expiry(key, now + COMMIT_TIMEOUT);
         }
     }
@@ -111,7 +112,6 @@ impl OfferTracker {
 
     /// Requeues the tasks that are still assumed when their offer ends. They were never launched.
     pub(super) fn abandon_launches(&mut self, accounts: &mut Accounts, offer: &ObjectKey) {
-        self.set_task_slots(offer, 0);
         for launch in self.take_launches(accounts, offer) {
             accounts.requeue(launch.task.key.clone());
             accounts.mark_freed();

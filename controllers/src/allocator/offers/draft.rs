@@ -74,7 +74,6 @@ impl OfferTracker {
         offer.add_reserved(reserved);
         let due = offer.resources.clone();
         self.charge_offer(context.accounts, key, &due);
-        self.add_task_slots(context, key, more);
     }
 
     /// Records that `amount` of the offer is only for tasks that leave it by `needed_at`.

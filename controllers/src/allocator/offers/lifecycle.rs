@@ -113,7 +113,8 @@ impl OfferTracker {
         if let Some(tracked) = self.index.get_mut(key) {
             // An accept that uses nothing is a decline, and gets the minimum filter. Otherwise the
             // rest of the offer is filtered only for as long as the framework asks.
-            let is_unused = launched.is_empty() && tracked.conversions.is_empty();
+            let is_unused =
+                launched.is_empty() && tracked.conversions.is_empty() && tracked.waiting.is_none();
             let min = if is_unused { MIN_FILTER } else { Span::ZERO };
             let until = context.now.saturating_add(offer.refuse_for.max(min));
             let filter_key = tracked.filter_key();

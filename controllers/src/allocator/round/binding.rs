@@ -200,7 +200,7 @@ impl AllocationRound<'_> {
             .within_limits(pool, &total)
             .map_err(|_reason| BindFailure::Quota)?;
         let count = unit.running_count();
-        if count > 0 && shares.exceeded_cap(pool, count).is_some() {
+        if count > 0 && shares.exceeded_cap(pool, count).is_some() || self.must_wait(unit) {
             return Err(BindFailure::Quota);
         }
 
@@ -499,7 +499,8 @@ impl AllocationRound<'_> {
             .filter_map(|key| self.allocator.offers.get(key));
         let without_offers = TrackedOffer::account_without(account, offers);
         let account = without_offers.as_ref().unwrap_or(account);
-        let amount = account.resolve_request(&chosen.source, &task.shape, gang_ports);
+        let avoided = gang_ports.union(&self.cache.awaited_ports(&chosen.agent));
+        let amount = account.resolve_request(&chosen.source, &task.shape, &avoided);
         let target = ChargeTarget {
             framework: context.framework.key.clone(),
             pool: Some(context.pool.name.clone()),

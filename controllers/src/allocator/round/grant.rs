@@ -87,7 +87,7 @@ impl AllocationRound<'_> {
                 .shares
                 .exceeded_cap(pool, 1)
                 .is_some()
-            || self.free_task_slots(framework, pool) == Some(0)
+            || self.is_at_limit(framework, pool)
     }
 
     /// Makes a grant on the next agent that has something to offer. The search continues from the

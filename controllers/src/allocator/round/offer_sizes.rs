@@ -1,18 +1,17 @@
-//! Makes an offer smaller than the free capacity where a whole one would do harm. A framework that declines
-//! it gets a larger one at once, because a decline filter covers only what was declined.
+//! Makes an offer smaller than the free capacity where a whole one would do harm.
 //!
-//! - Under a `maxRunning`, a Mesos framework is offered CPUs for only as many tasks as can start. It cannot
-//!   see the cap, and each further task would be dropped.
+//! - A Mesos framework is offered no more of an agent than its ResourceQuotas leave. It cannot see them, and
+//!   may launch one task that fills the offer, which could never start.
 //! - On an agent on which built-in tasks keep displacing offers, half of the idle capacity stays free for
-//!   them. A slow scheduler then has the time to use the other half.
+//!   them. A slow scheduler then has the time to use the other half. If it declines that, it gets all at
+//!   once, because a decline filter covers only what was declined.
 
-use manifests::resources::{CPUS, MEM, Milli, Resources};
+use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
 
 use super::AllocationRound;
 use crate::allocator::externals::OfferRecipient;
-use crate::allocator::offers::{cpus_of, task_cpus};
 use crate::ledger::ChargeTarget;
-use crate::model::is_offerable;
+use crate::model::{is_offerable, sum_scalars};
 use crate::tracked_offers::TrackedOffer;
 
 impl AllocationRound<'_> {
@@ -27,7 +26,11 @@ impl AllocationRound<'_> {
         may_halve: bool,
     ) -> Option<Resources> {
         let minimums = to.framework.demand.requirements.minimums(&to.pool);
-        let mut smaller = self.sizes_under_cap(to, &amount);
+        let usable = self.usable_part(to, target, amount.clone());
+        if usable != amount && !self.is_worth_offering(to, target, &amount, &usable) {
+            return None;
+        }
+        let amount = usable;
 
         // A contended agent that already has an offer gets no further half. Halving again and
         // again would leave nothing for the built-in tasks.
@@ -41,41 +44,70 @@ impl AllocationRound<'_> {
             return None;
         }
         drop(offers);
-        if is_contended && may_halve {
+        let smaller = (is_contended && may_halve).then(|| {
             let task = self
                 .allocator
                 .demands
                 .likely_size(self.cache, &to.framework.key);
-            smaller.push(half(&amount, &task.unwrap_or_default()));
-        }
+            half(&amount, &task.unwrap_or_default())
+        });
 
         let is_wanted =
             |size: &Resources| !self.is_declined(to, target, &size.saturating_add(base));
         let found = smaller
-            .into_iter()
-            .find(|size| is_offerable(&size.saturating_add(base), minimums) && is_wanted(size));
+            .filter(|size| is_offerable(&size.saturating_add(base), minimums) && is_wanted(size));
         let is_partial = found.is_some();
         let size = found.or_else(|| is_wanted(&amount).then_some(amount));
         self.is_last_grant_partial = is_partial;
         size
     }
 
-    /// Returns the sizes to try under a `maxRunning`: CPUs for as many tasks as can start, then twice that,
-    /// and so on. The size of a task is only estimated, so the framework may decline the first ones.
-    fn sizes_under_cap(&self, to: &OfferRecipient, amount: &Resources) -> Vec<Resources> {
-        let slots = self.free_task_slots(&to.framework, &to.pool);
-        let slots = slots.and_then(|slots| i64::try_from(slots.max(1)).ok());
-        let first = slots.and_then(|slots| {
-            slots.checked_mul(task_cpus(&self.allocator.demands, &to.framework.key))
-        });
-        let name = cpus_of(amount);
-        let all = std::iter::successors(first, |cpus| cpus.checked_mul(2)).map_while(Milli::new);
-        let sizes = all.take_while(|cpus| *cpus < amount.get(name)).map(|cpus| {
-            let mut size = amount.clone();
-            size.set(name, cpus);
-            size
-        });
-        sizes.collect()
+    /// Returns `amount` within the quotas of a Mesos framework, and without the ports of waiting launches.
+    pub(super) fn usable_part(
+        &mut self,
+        to: &OfferRecipient,
+        target: &ChargeTarget,
+        mut amount: Resources,
+    ) -> Resources {
+        let awaited = self.cache.awaited_ports(&target.agent);
+        if !awaited.is_empty() {
+            amount.set_ports(amount.ports().difference(&awaited));
+        }
+        let framework = &to.framework.key;
+        if !to.framework.is_mesos || !self.cache.has_quota(&framework.namespace) {
+            return amount;
+        }
+
+        let offers = self.allocator.offers.on_agent(&target.agent);
+        let own = offers.filter(|offer| offer.target.framework == *framework);
+        let offered = sum_scalars(own.map(|offer| &offer.charged)).into_regular();
+        let mut usable =
+            (self.cache).clamp_to_quota(framework, amount.clone().into_regular(), &offered);
+        if amount.has_revocable() {
+            usable = usable.into_revocable();
+        }
+        if usable != amount {
+            self.allocator.externals.mark_withheld(to);
+        }
+        usable
+    }
+
+    /// Whether to offer the `usable` part of `amount`. Without CPUs or memory, it can only complete a draft.
+    fn is_worth_offering(
+        &self,
+        to: &OfferRecipient,
+        target: &ChargeTarget,
+        amount: &Resources,
+        usable: &Resources,
+    ) -> bool {
+        let mut offers = self.allocator.offers.on_agent(&target.agent);
+        if offers.any(|offer| offer.is_draft && offer.target == *target) {
+            return is_offerable(usable, &[]);
+        }
+        let is_lost = |name: &str| usable.get(name).is_zero() && !amount.get(name).is_zero();
+        let minimums = to.framework.demand.requirements.minimums(&to.pool);
+        let is_too_small = is_offerable(amount, minimums) && !is_offerable(usable, minimums);
+        !is_too_small && ![CPUS, REVOCABLE_CPUS, MEM].into_iter().any(is_lost)
     }
 }
 

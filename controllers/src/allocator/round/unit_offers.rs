@@ -108,10 +108,8 @@ impl AllocationRound<'_> {
             ) || is_in_order && self.is_declined(&to, target, amount)
                 || self.would_refuse_again(&to, &target.agent)
         };
-        // Under a cap, an offer of a guessed size may fit more Mesos tasks than can start.
-        let slots = self.free_task_slots(&to.framework, &to.pool);
         if !is_within_demand(self.allocator.offers(), &to.framework, context.total)
-            || slots.is_some_and(|slots| is_in_order && (slots == 0 || is_guessed))
+            || context.unit.is_placeholder() && self.is_at_limit(&to.framework, &to.pool)
             || parts.iter().any(is_unwanted)
         {
             return Err(BindFailure::Capacity);
@@ -131,12 +129,10 @@ impl AllocationRound<'_> {
     /// Adds some free ports, because the scheduler may launch other tasks than expected.
     fn with_ports(&self, target: &ChargeTarget, amount: &Resources) -> Resources {
         let account = self.allocator.accounts.ledger.account(&target.agent);
+        let free = slice_ports(account.total(), &account.free(&None));
+        let free = free.difference(&self.cache.awaited_ports(&target.agent));
         let mut amount = amount.clone();
-        amount.set_ports(
-            amount
-                .ports()
-                .union(&slice_ports(account.total(), &account.free(&None))),
-        );
+        amount.set_ports(amount.ports().union(&free));
         amount
     }
 
@@ -221,6 +217,7 @@ impl AllocationRound<'_> {
             };
             let more: Resources = self.allowed_amount(&to, &target, &base).unwrap_or_default();
             let more = cap_to_total(self.allocator.offers(), &to.framework, &more);
+            let more = self.usable_part(&to, &target, more);
             self.allocator.offers.mark_booked(
                 &self.allocator.accounts.ledger,
                 &key,

@@ -19,6 +19,7 @@ use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
 use crate::model::{
     Cacheable, CachedChoice, CachedPodSettings, CachedRunTerms, CachedTask, Dependant,
     MesosAckState, ObjectKey, ObjectName, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
+    WaitingLaunch,
 };
 use crate::time::UnixMillis;
 
@@ -136,6 +137,46 @@ fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
         all_acked: status.updates.is_empty(),
         finished_at: finished.map_or(UnixMillis::EPOCH, |time| UnixMillis::from_timestamp(time.0)),
     }
+}
+
+/// Returns the status of a waiting launch.
+fn waiting_status(task: &kinds::Task) -> Option<&kinds::TaskStatus> {
+    let status = task.spec.mesos.as_ref().and(task.status.as_ref())?;
+    (status.state == lifecycle::TaskState::Pending && status.choice.is_some()).then_some(status)
+}
+
+fn waiting_launch(
+    task: &kinds::Task,
+    labels: &BTreeMap<String, String>,
+) -> Option<Box<WaitingLaunch>> {
+    let choice = waiting_status(task)?.choice.as_ref()?;
+    // A task group has a label in a default executor, and otherwise the annotation `GROUP/INDEX/SIZE`.
+    let labelled = labels.get("mesos.stoa.dev/group").map(String::as_str);
+    let annotations = task.metadata.annotations.as_ref();
+    let position = annotations.and_then(|all| all.get("mesos.stoa.dev/group-position"));
+    Some(Box::new(WaitingLaunch {
+        agent: choice.agent.as_str().into(),
+        pool: choice.pool.as_deref()?.into(),
+        group: labelled
+            .or_else(|| position?.rsplitn(3, '/').nth(2))
+            .map(Into::into),
+        limits: exact_resources(&task.spec.limits),
+    }))
+}
+
+/// Gives a waiting launch the ports and the kind of CPUs that its accept has decided on.
+fn keep_accepted(shape: &mut TaskShape, key: &ObjectKey, task: &kinds::Task) {
+    let status = waiting_status(task);
+    let Some(run) = status.and_then(|status| status.process.as_ref()) else {
+        return;
+    };
+    shape.ports = HostPortRequest::default();
+    (shape.resources).set_ports(exact_resources(&run.resources).ports().clone());
+    if run.revocable {
+        shape.resources = std::mem::take(&mut shape.resources).into_revocable();
+    }
+    // The tasks of an executor use its address.
+    shape.is_bridged &= executor(key, &task.spec).is_none_or(|name| name == key.name);
 }
 
 fn executor(key: &ObjectKey, spec: &kinds::TaskSpec) -> Option<ObjectName> {
@@ -266,10 +307,13 @@ impl CommonTaskParts {
         let (resources, request_error) = request(&spec.resources);
         spec.revocable |= runs_revocably(status);
         hide_pod_owner(&mut task.metadata, spec);
+        let group = join_group(&key, &mut task.metadata, spec);
+        let mut shape = shape(&key, spec, resources);
+        keep_accepted(&mut shape, &key, task);
         Self {
-            group: join_group(&key, &mut task.metadata, spec),
+            group,
             labels: Arc::new(task.metadata.labels.take().unwrap_or_default()),
-            shape: Arc::new(shape(&key, spec, resources)),
+            shape: Arc::new(shape),
             request_error,
         }
     }
@@ -307,6 +351,7 @@ impl CachedTask {
             is_guess: false,
             preemption_cost: preemption_cost(&kind.metadata),
             allows_consolidation: allows_consolidation(&kind.metadata),
+            waiting_launch: waiting_launch(kind, &common.labels),
             executor: executor(&key, spec),
             requeued_by: requeue_cause(status),
             retries_now: retry_at.is_some_and(|at| at <= now)

@@ -69,7 +69,11 @@ impl FrameworkQueue {
         };
         let one = || self.tasks(class).take(1).filter_map(found).collect();
         match class {
-            TaskClass::Shape(_) | TaskClass::Chosen(..) => unit(one(), false, None),
+            TaskClass::Shape(_) => unit(one(), false, None),
+            TaskClass::Chosen(..) => {
+                let mut tasks = self.tasks(class).filter_map(|key| cache.queued_task(key));
+                tasks.find_map(|task| SchedulingUnit::of_task(cache, class, task))
+            }
             TaskClass::Pinned(group, _) => {
                 let mut colocated = cache.members_of(group).filter(|member| member.is_active());
                 match colocated.find_map(|member| member.agent.clone()) {

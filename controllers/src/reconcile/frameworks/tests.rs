@@ -55,9 +55,9 @@ fn task_launched_for_a_deleted_framework_is_deleted() {
 }
 
 #[test]
-fn acknowledged_updates_of_an_ended_framework_are_trimmed() {
+fn the_updates_of_an_ended_framework_are_trimmed() {
     let ended = Some(txn::format_micro_time(1_000));
-    for (ended_at, revision, expected) in [(&ended, 7, true), (&ended, 6, false), (&None, 7, false)]
+    for (ended_at, revision, expected) in [(&ended, 7, true), (&ended, 6, true), (&None, 7, false)]
     {
         let mut fixture = ReconcilerFixture::new(FrameworkReconciler::default());
         let task = json!({

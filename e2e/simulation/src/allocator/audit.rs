@@ -93,10 +93,12 @@ impl ResourceClaim {
         let parsed: ModelBinding<'_> = manifests::codec::from_value(binding).ok()?;
         let taken = parsed.allocation(&spec(task)?).ok()?;
         let claim = Self::new(&bound).filter(|_| state(task) == TaskState::Pending)?;
-        Some(Self {
-            resources: as_charged(taken.resources, binding),
-            ..claim
-        })
+        let resources = as_charged(taken.resources, binding);
+        // A waiting launch keeps the reservations of its accept.
+        let accepted = task["status"]["process"]["reserved"].as_object();
+        let parts = accepted.filter(|_| task["spec"]["mesos"].is_object());
+        let parts = parts.into_iter().flatten();
+        Some(Self { resources, ..claim }.with_parts(parts.map(|(key, part)| (&**key, part))))
     }
 
     fn with_parts<'a>(mut self, parts: impl Iterator<Item = (&'a str, &'a Value)>) -> Self {

@@ -32,6 +32,7 @@
 //! | `task NAME ttl=1m`, `framework NAME ttl=1m` | the lifetime after the end, and its default |
 //! | `task NAME revocable` | a task that uses revocable resources |
 //! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
+//! | `quota NAME pods=2 requests.cpu=1` | writes a ResourceQuota. Only the real verbs enforce it |
 //! | `namespace NAME pools=a,b label=team:a` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
 //! | `pool NAME namespaces=a,b` | only these namespaces may use the pool |
 //! | `edit NAME framework= cpus=` | changes a task; it takes the fields of `task` |
@@ -178,6 +179,7 @@ fn command(
             objects: vec![budget(NAMESPACE, name, from)?],
         },
         "namespace" => namespace(name, from)?,
+        "quota" => quota(name, from),
         "delete" => {
             let resource = from.text("kind").unwrap_or("tasks");
             ScenarioCommand::Delete(resource.to_owned(), key(resource, name))
@@ -207,7 +209,7 @@ fn command(
         _unknown => {
             return Err(ScenarioProblem::UnknownWord {
                 word: word.to_owned(),
-                known: "pool, agent, agentgroup, provision, framework, lease, task, group, reservation, volume, budget, namespace, delete, \
+                known: "pool, agent, agentgroup, provision, framework, lease, task, group, reservation, volume, budget, namespace, quota, delete, \
                         run, finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
                         silence, pass, leader, restored, show"
                     .to_owned(),
@@ -228,6 +230,15 @@ fn restored(cluster: &str) -> ScenarioCommand {
         resource: "recoverystates",
         objects: vec![state],
     }
+}
+
+fn quota(name: &str, from: &mut CommandFields<'_>) -> ScenarioCommand {
+    let resource = "resourcequotas";
+    let spec = json!({ "hard": from.take_remaining() });
+    let mut quota = object(resource, "ResourceQuota", name, &spec);
+    quota["apiVersion"] = "v1".into();
+    let objects = vec![quota];
+    ScenarioCommand::Write { resource, objects }
 }
 
 fn names(list: &str) -> Vec<String> {

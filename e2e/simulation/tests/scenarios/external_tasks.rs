@@ -135,20 +135,15 @@ fn a_task_behind_a_decline_says_so() {
 }
 
 #[test]
-fn under_a_cap_a_mesos_offer_fits_only_the_tasks_that_can_start() {
+fn below_a_cap_a_mesos_framework_is_offered_whole_agents() {
     check(
         "pool a cap=3
          framework e pool=a external mesos=GPU_RESOURCES
          connect e server=s1
          agent n1 cpus=8
-         agent n2 cpus=8
-         decline n1
-         decline n1
-         show offers
-         accept n1 tasks=t cpus=0.1 refuse=0
+         accept n1 tasks=t cpus=1 refuse=0
          show offers",
-        "e on n1: cpus 0.12 Open
-         e on n1: cpus 0.2 Open",
+        "e on n1: cpus 7 Open",
     );
 }
 

@@ -17,6 +17,7 @@ mod dependencies;
 mod drains;
 mod external;
 mod external_tasks;
+mod first_offers;
 mod gang_topology;
 mod gangs;
 mod holds;
@@ -46,6 +47,7 @@ mod task_reservations;
 mod tenants;
 mod time_limits;
 mod topology;
+mod waiting_launches;
 mod why;
 
 use simulation::allocator::{self, Error, ScenarioBackend};

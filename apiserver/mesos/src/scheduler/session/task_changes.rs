@@ -61,7 +61,9 @@ impl SchedulerSession {
         known.agent = task_status
             .agent
             .clone()
-            .or_else(|| task.spec.agent.clone());
+            .or_else(|| task.spec.agent.clone())
+            .or_else(|| Some(task_status.choice.as_ref()?.agent.clone()))
+            .or_else(|| known.agent.take());
         known.state = task_status.state;
         known.status = status::from_task(task, &id);
         known.executor = executor.map(str::to_owned);

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::CLAIMS;
 use crate::admission::limits::{Amounts, TaskAmounts, amounts, amounts_of};
-use crate::task_fields::{TaskFields, decode_spec};
+use crate::task_fields::{TaskFields, decode_spec, is_waiting_launch};
 
 /// What one entry of a quota counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,6 +300,8 @@ impl ClaimQuotaUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TaskQuotaUsage {
     pub(super) live: bool,
+    /// A waiting launch counts only towards the stored bytes. Its binding is charged the rest.
+    pub(super) is_waiting_launch: bool,
     pub(super) is_pod: bool,
     pub(super) has_deadline: bool,
     pub(super) has_cross_namespace_affinity: bool,
@@ -315,6 +317,7 @@ impl TaskQuotaUsage {
     pub(crate) fn from_task(task: &Value) -> Self {
         let TaskFields { spec, status } = TaskFields::of(task);
         let json = &task["spec"];
+        let is_waiting_launch = is_waiting_launch(task);
         let own: TaskAmounts = partial::read(json);
         let mut limits = BTreeMap::new();
         if spec.pod.is_some()
@@ -328,7 +331,8 @@ impl TaskQuotaUsage {
             has_deadline: spec.pod.is_some_and(|pod| pod.active_deadline.is_some()),
             has_cross_namespace_affinity: names_namespaces(&json["affinity"]),
             priority_class: None,
-            live: !status.state.is_terminal(),
+            live: !status.state.is_terminal() && !is_waiting_launch,
+            is_waiting_launch,
             requests: amounts(&own.resources),
             limits,
         }

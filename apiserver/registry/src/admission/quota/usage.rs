@@ -36,11 +36,13 @@ pub(crate) fn status(
         .filter_map(|name| Some((name, QuotaMeasure::in_quota(name, &spec.hard)?)))
         .collect();
     let all_tasks = QuotaMeasure::Count(GROUP.to_owned(), "tasks".to_owned());
-    let reads_tasks = measures.iter().any(|(_, measure)| measure.is_of_tasks());
+    let reads_tasks = measures
+        .iter()
+        .any(|(_, measure)| measure.is_of_tasks() || *measure == all_tasks);
     if reads_tasks {
         let prefix = keys::object(GROUP, "tasks", Some(namespace), "");
         cache.tasks.refresh(view, &prefix, |item| {
-            Some(stored_usage(view, item)).filter(|usage| usage.live)
+            Some(stored_usage(view, item)).filter(|usage| usage.live || usage.is_waiting_launch)
         });
     }
     if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
@@ -57,8 +59,9 @@ pub(crate) fn status(
     let mut used = Map::new();
     for (name, measure) in measures {
         let amount = match &measure {
-            QuotaMeasure::Count(..) if reads_tasks && measure == all_tasks => {
-                measure::units(cache.tasks.object_count())
+            QuotaMeasure::Count(..) if measure == all_tasks => {
+                let waiting = cache.tasks.values().filter(|usage| usage.is_waiting_launch);
+                measure::units(cache.tasks.object_count() - waiting.count())
             }
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
             QuotaMeasure::StoredBytes => stored_bytes::rounded(stored_bytes::used(view, namespace)),

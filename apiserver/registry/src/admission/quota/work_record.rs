@@ -131,10 +131,12 @@ impl WorkRecord {
         let mut record = Self {
             kind: WorkRecordKind::Task,
             has_succeeded: status.state == TaskState::Finished,
-            is_one_off: is_created_by_run(&task.metadata, "f:framework"),
+            is_one_off: task.spec.mesos.is_some()
+                || is_created_by_run(&task.metadata, "f:framework"),
             is_held: is_held(&task.metadata),
             owner: Some(key(GROUP, "frameworks", &task.spec.framework)),
-            follows_owner: task.spec.mesos.is_some(),
+            // A Mesos framework that has not ended must get its updates first.
+            follows_owner: task.spec.mesos.is_some() && !status.updates.is_empty(),
             group: (task.spec.group.as_ref()).map(|name| key(GROUP, "taskgroups", name)),
             ..Self::default()
         };

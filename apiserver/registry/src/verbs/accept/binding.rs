@@ -2,9 +2,11 @@
 //! needs no offer, because it does the agents' resource accounting itself, and its epoch fences the
 //! write.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use manifests::kinds::{RunTerms, TaskSpec};
-use manifests::ports;
+use manifests::ports::{self, TaskAllocation};
 use manifests::resources::Ranges;
 use manifests::schema::FieldErrorReason;
 use objects::body::deserialize;
@@ -14,8 +16,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::bind::check_pending;
-use super::conflict;
 use super::placement::{TaskPlacement, status_before};
+use super::{conflict, waiting};
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 use crate::verbs::PlannedResult;
@@ -63,7 +65,7 @@ struct TaskBindingBody {
 /// Binds the task.
 ///
 /// # Errors
-/// 403 for anyone but the controllers, 404, 409 if the task has changed or is not pending, 422 if
+/// 403 for anyone but the controllers or at a quota, 404, 409 if the task has changed or is not pending, 422 if
 /// its ports are not among those given.
 pub(crate) fn bind(
     staged: &mut StagedTxn,
@@ -104,25 +106,21 @@ pub(crate) fn bind(
         .map_err(|error| invalid("status", format!("Invalid value: {error}")))?;
     check_pending(&task, &spec, &before, context.now)
         .map_err(|refusal| conflict(write, refusal))?;
-    let requested = spec.resources.exact().map_err(|problems| {
-        let first = problems.first().map(ToString::to_string);
-        invalid("spec.resources", first.unwrap_or_default())
-    })?;
-    let mut available = requested.clone();
-    if let Some(text) = &binding.ports {
-        let ports = text.parse::<Ranges>();
-        let ports = ports.map_err(|e| invalid("ports", format!("Invalid value: {text:?}: {e}")))?;
-        available.set_ports(ports);
-    }
-    let kept = ports::fixed_ports([&spec]);
-    let taken = ports::allocate(&spec, requested, &available, &kept).map_err(|shortfalls| {
-        let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
-        invalid("ports", format!("Invalid value: {}", shortfalls.join("; ")))
-    })?;
+    let is_waiting_launch = spec.mesos.is_some() && task["status"]["choice"].is_object();
+    let (taken, reserved) = if is_waiting_launch {
+        waiting::start(staged, write, context, (&task, &spec))?
+    } else {
+        let taken = allocate(&spec, binding.ports.as_deref());
+        (
+            taken.map_err(|(field, text)| invalid(field, text))?,
+            BTreeMap::new(),
+        )
+    };
+    let only = reserved.keys().next().filter(|_| reserved.len() == 1);
     let placement = TaskPlacement {
         agent: &binding.agent,
-        reservation: binding.reservation.as_deref(),
-        reserved: &Default::default(),
+        reservation: only.or(binding.reservation.as_ref()).map(String::as_str),
+        reserved: &reserved,
         pool: binding.pool.as_deref(),
         is_revocable: binding.revocable,
         terms: &binding.terms,
@@ -133,6 +131,28 @@ pub(crate) fn bind(
     staged.put_encoded(&key, text.encode(&bound, FIELDS));
     complete(staged, context, &key, (spec, &bound))?;
     Ok(PlannedResult::stored(write, 200, key, Vec::new()))
+}
+
+/// Returns what the task takes, with ports from `offered`, or else the field that is wrong and why.
+fn allocate(
+    spec: &TaskSpec,
+    offered: Option<&str>,
+) -> Result<TaskAllocation, (&'static str, String)> {
+    let requested = spec.resources.exact().map_err(|problems| {
+        let first = problems.first().map(ToString::to_string);
+        ("spec.resources", first.unwrap_or_default())
+    })?;
+    let mut available = requested.clone();
+    if let Some(text) = offered {
+        let ports = text.parse::<Ranges>();
+        let ports = ports.map_err(|e| ("ports", format!("Invalid value: {text:?}: {e}")))?;
+        available.set_ports(ports);
+    }
+    let kept = ports::fixed_ports([spec]);
+    ports::allocate(spec, requested, &available, &kept).map_err(|shortfalls| {
+        let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
+        ("ports", format!("Invalid value: {}", shortfalls.join("; ")))
+    })
 }
 
 /// Binds the claims of a bound task, or else keeps what has been decoded for its Pod.

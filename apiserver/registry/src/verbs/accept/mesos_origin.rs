@@ -45,8 +45,11 @@ impl MesosOrigin {
         read().unwrap_or_default()
     }
 
-    /// Sets the fields in the spec of a Mesos task or executor.
+    /// Sets the fields in the spec of a Mesos task or executor, which every new task of a Mesos framework is.
     pub(super) fn add_to(&self, spec: &mut TaskSpec) {
+        if self.owner.is_some() {
+            spec.mesos.get_or_insert_default();
+        }
         if let Some(mesos) = &mut spec.mesos {
             mesos.framework_id.clone_from(&self.framework_id);
             mesos.agent_ip.clone_from(&self.agent_ip);

@@ -1,5 +1,7 @@
 //! Describes an accept to the allocator, which checks its placement.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use manifests::accept::{OfferLaunch, ReviewedTask};
 use manifests::kinds::{GROUP, VolumeObject};
@@ -17,6 +19,7 @@ pub(super) fn record(
     operation: Option<usize>,
     available: &Resources,
     tasks: Vec<ReviewedTask>,
+    may_wait: BTreeMap<String, String>,
 ) {
     if tasks.is_empty() {
         return;
@@ -64,5 +67,6 @@ pub(super) fn record(
         name: offer.name().to_owned(),
         offer: offer.spec.clone(),
         mixes_sources: accepted.mixes_sources(),
+        may_wait,
     });
 }

@@ -1,6 +1,7 @@
 //! `VerbServer`: turns the writes of a scenario into the requests that real clients send, and runs
 //! them through the API server's verbs and admission.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use apiserver::MemoryApiServer;
@@ -15,6 +16,7 @@ use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget};
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 use simulator::server::{WatchedObjects, key_of, rejection};
+use store::KeyChange;
 
 use crate::server::{LaunchReviewFn, StoredChange, definitions, failure_status};
 use crate::transport::timestamp;
@@ -166,6 +168,19 @@ impl VerbServer {
             .api
             .commit_reviewed(user, transaction, self.now, seed, reviewer);
         let (results, changes) = committed.map_err(|error| failure_status(&error))?;
+        self.record(changes);
+
+        let quotas = self.objects.all("resourcequotas");
+        let namespaces = BTreeSet::from_iter(quotas.map(|quota| key_of(quota).namespace));
+        for namespace in namespaces {
+            let seed = self.api.revision().into();
+            let recounted = self.api.recount_quotas(&namespace, self.now, seed);
+            self.record(recounted.map_err(|error| failure_status(&error))?);
+        }
+        Ok(results)
+    }
+
+    fn record(&mut self, changes: Vec<KeyChange>) {
         for change in changes.into_iter().filter_map(StoredChange::new) {
             let (resource, object) = (&change.object.plural, change.object.decode());
             let recorded =
@@ -174,7 +189,6 @@ impl VerbServer {
             recorded.expect("the controllers can decode what the server stores");
         }
         self.objects.revision = self.api.revision();
-        Ok(results)
     }
 }
 

@@ -22,9 +22,6 @@ const CLUSTER: &str = "pool p\npool q\nframework sibling pool=p\nframework other
 /// Long enough for an explanation to be written.
 const WAIT_MS: u64 = 2_500;
 
-/// Under a `maxRunning`, a Mesos framework's offer starts at 0.01 CPUs and doubles with each decline.
-const DECLINES_MAX: usize = 8;
-
 type CellResult<T = ()> = Result<T, Box<dyn Error>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,13 +87,7 @@ impl ObstacleCell<'_> {
         }
         self.play(self.row.remedy)?;
         self.sim.advance(WAIT_MS)?;
-        let mut response = self.accept();
-        for _ in 0..DECLINES_MAX {
-            if self.way == Mesos && matches!(response, Some(Err(_))) {
-                self.play("decline n1")?;
-                response = self.accept();
-            }
-        }
+        let response = self.accept();
         self.sim.run_until_idle()?;
         if self.started_count() < self.tasks().len() {
             let explanation = self.explanation();
@@ -123,7 +114,9 @@ impl ObstacleCell<'_> {
         }
         // The allocator may have decided to rescind the offer.
         let reasons = [cause, RefusalCause::OfferEnded].map(RefusalCause::reason);
+        let waits = self.way == Mesos && cause == RefusalCause::MaxRunningReached;
         match self.accept() {
+            Some(Ok(())) if waits && self.started_count() == 0 => Ok(()),
             Some(Err(it)) if it.causes.iter().any(|it| reasons.contains(&&*it.reason)) => Ok(()),
             other => Err(format!("the accept of an earlier offer gets {other:?}").into()),
         }

@@ -166,7 +166,7 @@ fn the_newest_runs_survive_in_a_quota_full_of_applied_tasks() {
 }
 
 #[test]
-fn mesos_tasks_give_way_once_their_framework_and_their_group_have_ended() {
+fn mesos_tasks_give_way_once_no_framework_awaits_their_updates_and_their_group_has_ended() {
     let mut fixture = HistoryFixture::new();
     fixture.store(
         "Framework",
@@ -177,11 +177,9 @@ fn mesos_tasks_give_way_once_their_framework_and_their_group_have_ended() {
         let mesos = json!({"spec": {"mesos": {}, "group": "g"}, "status": {"state": state}});
         fixture.store("Task", name, &merged(task(name), &mesos));
     }
-    fixture.store(
-        "Task",
-        "m3",
-        &merged(task("m3"), &json!({"spec": {"mesos": {}}})),
-    );
+    let updates = json!([{"state": "TASK_FINISHED"}]);
+    let unheard = json!({"spec": {"mesos": {}}, "status": {"updates": updates}});
+    fixture.store("Task", "m3", &merged(task("m3"), &unheard));
     fixture.end("m3", "Finished");
     fixture.limit(&json!({TASKS: 3}));
 

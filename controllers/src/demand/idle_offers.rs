@@ -1,0 +1,65 @@
+//! Tells a scheduler that is deciding from one that only holds its offers. A framework that has had no offer
+//! may take an *idle* one, whatever `offerTimeout` its holder has set (`preempt/offer_victims.rs`).
+//!
+//! Silence proves nothing, so a scheduler gets more time only if something shows that it will respond:
+//! tasks were evicted for the offer, its pending tasks fit the offer and it is alive, or it has never
+//! launched a task much sooner.
+
+use manifests::duration::Span;
+use manifests::kinds::DemandSource;
+use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
+
+use super::{Demands, OwnerDemand};
+use crate::model::ObjectKey;
+use crate::object_cache::ObjectCache;
+use crate::time::UnixMillis;
+use crate::tracked_offers::{OfferIndex, PROTECTED_FOR, TrackedOffer};
+
+/// Every scheduler gets this long. The rest of 5 s is for rescinding the offer and making the next.
+const IDLE_AFTER: Span = Span::from_ms(4_500);
+
+impl Demands {
+    /// Whether the framework has had no offer since it asked for some. One that was only its share of an
+    /// agent, and that it has declined, may have been too small, and does not count.
+    pub(crate) fn awaits_first_offer(&self, offers: &OfferIndex, framework: &ObjectKey) -> bool {
+        let is_new = |demand: &OwnerDemand| {
+            demand.history.offer_count <= u32::from(demand.source == Some(DemandSource::Agent))
+        };
+        framework.placeholder_owner().is_none()
+            && self.entries.get(framework).is_some_and(is_new)
+            && !offers
+                .for_framework(framework)
+                .any(TrackedOffer::may_be_accepted)
+    }
+
+    /// Whether the framework has had any offer since it asked for some.
+    pub(crate) fn was_offered(&self, framework: &ObjectKey) -> bool {
+        let demand = self.entries.get(framework);
+        demand.is_some_and(|demand| demand.history.offer_count > 0)
+    }
+
+    /// Returns from when the offer is idle.
+    pub(crate) fn idle_at(&self, cache: &ObjectCache, offer: &TrackedOffer) -> UnixMillis {
+        let holder = &offer.target.framework;
+        let demand = self.entries.get(holder);
+        let quickest = demand.and_then(|demand| demand.history.quickest_accept);
+        let is_alive = || quickest.is_some() || holds_lease(cache, holder);
+        let time = if offer.was_freed || !offer.fitting.is_empty() && is_alive() {
+            PROTECTED_FOR
+        } else {
+            let usual = quickest.map_or(Span::ZERO, |took| took.saturating_mul(2));
+            usual.clamp(IDLE_AFTER, PROTECTED_FOR)
+        };
+        offer.created_at + time
+    }
+}
+
+/// A scheduler renews its Lease only while it makes rounds.
+fn holds_lease(cache: &ObjectCache, key: &ObjectKey) -> bool {
+    let name = format!("{SCHEDULER_LEASE_PREFIX}{}", key.name);
+    let lease = cache.leases.get(&key.sibling(&name));
+    let holder = lease.and_then(|lease| lease.object.spec.as_ref()?.holder_identity.as_ref());
+    let framework = cache.frameworks.get(key);
+    holder.is_some_and(|holder| !holder.is_empty())
+        && framework.is_some_and(|framework| !framework.has_dead_scheduler())
+}

@@ -1,0 +1,125 @@
+//! `CachedQuota`: the entries of a ResourceQuota that can refuse a new task of an external framework.
+//! Admission defines what they count (`apiserver/registry/src/admission/quota/measure.rs`).
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
+use manifests::selector::LabelOperator;
+
+use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
+use crate::time::UnixMillis;
+
+/// The entry that counts Tasks in any state.
+pub(crate) const TASK_COUNT_ENTRY: &str = "count/tasks.stoa.dev";
+
+/// A parsed ResourceQuota.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CachedQuota {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// None if its scopes leave out the tasks that run no Pod.
+    pub(crate) entries: Vec<QuotaEntry>,
+}
+
+/// One entry of `spec.hard`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct QuotaEntry {
+    pub name: String,
+    pub measure: TaskMeasure,
+    pub hard: Milli,
+    /// The limit as its author wrote it.
+    pub hard_text: String,
+    pub used: Milli,
+}
+
+/// What an entry counts of tasks that run no Pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TaskMeasure {
+    Tasks,
+    Requests(String),
+    Limits(String),
+}
+
+impl HasMeta for CachedQuota {
+    type Key = ObjectKey;
+
+    fn key(&self) -> &ObjectKey {
+        &self.key
+    }
+
+    fn meta(&self) -> &CachedMeta {
+        &self.meta
+    }
+}
+
+impl Cacheable for CachedQuota {
+    type Kind = ResourceQuota;
+
+    fn parse(quota: ResourceQuota, _now: UnixMillis) -> Self {
+        let spec = quota.spec.unwrap_or_default();
+        let used = quota.status.and_then(|status| status.used);
+        let entries = if covers_tasks(&spec) {
+            entries(&spec.hard.unwrap_or_default(), &used.unwrap_or_default())
+        } else {
+            Vec::new()
+        };
+        Self {
+            key: from::key(&quota.metadata),
+            meta: from::meta(&quota.metadata),
+            entries,
+        }
+    }
+}
+
+fn entries(
+    hard: &BTreeMap<String, Quantity>,
+    used: &BTreeMap<String, Quantity>,
+) -> Vec<QuotaEntry> {
+    let entry = |(name, Quantity(limit)): (&String, &Quantity)| {
+        let measure = measure(name, hard.contains_key("tasks"))?;
+        let used = used.get(name).and_then(|amount| amount.0.parse().ok());
+        Some(QuotaEntry {
+            name: name.clone(),
+            measure,
+            hard: limit.parse().ok()?,
+            hard_text: limit.clone(),
+            used: used.unwrap_or_default(),
+        })
+    };
+    hard.iter().filter_map(entry).collect()
+}
+
+/// Returns `None` for an entry that counts something else.
+fn measure(name: &str, has_tasks_entry: bool) -> Option<TaskMeasure> {
+    if name == TASK_COUNT_ENTRY || name == "tasks" || name == "pods" && !has_tasks_entry {
+        return Some(TaskMeasure::Tasks);
+    }
+    match name.split_once('.') {
+        Some(("limits", resource)) if canonical(resource) != GPUS => {
+            Some(TaskMeasure::Limits(canonical(resource).to_owned()))
+        }
+        Some(("limits" | "requests", resource)) if resource != "storage" => {
+            Some(TaskMeasure::Requests(canonical(resource).to_owned()))
+        }
+        Some(_) | None => [CPUS, MEM, DISK, GPUS, "network"]
+            .contains(&canonical(name))
+            .then(|| TaskMeasure::Requests(canonical(name).to_owned())),
+    }
+}
+
+/// Whether the scopes select a task that requests resources, and has no deadline and no priority class.
+fn covers_tasks(spec: &ResourceQuotaSpec) -> bool {
+    let covers = |scope: &str| matches!(scope, "NotTerminating" | "NotBestEffort");
+    let selector = spec.scope_selector.iter();
+    let mut selected = selector.flat_map(|selector| selector.match_expressions.iter().flatten());
+    spec.scopes.iter().flatten().all(|scope| covers(scope))
+        && selected.all(|scope| {
+            let operator = LabelOperator::parse(&scope.operator);
+            let allows_none = operator.is_some_and(|operator| operator.matches(&[], None));
+            covers(&scope.scope_name) || scope.scope_name == "PriorityClass" && allows_none
+        })
+}

@@ -1,0 +1,253 @@
+//! What the ResourceQuotas of a namespace leave for tasks that are not charged to them yet. Admission
+//! enforces them. The allocator only avoids the offers, bindings and evictions that it would make useless.
+
+use std::collections::BTreeMap;
+
+use foldhash::HashMap;
+use manifests::lifecycle::TaskState;
+use manifests::resources::{CPUS, MEM, Milli, Resources};
+use manifests::workload::JOB_NAME_LABEL;
+
+use super::{ObjectCache, ObjectDelta};
+use crate::model::{
+    CachedQuota, CachedTask, ObjectKey, ObjectName, QuotaEntry, TASK_COUNT_ENTRY, TaskMeasure,
+};
+
+/// What some tasks count towards quotas.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct QuotaUsage {
+    tasks: usize,
+    requests: Resources,
+    limits: Resources,
+}
+
+/// An entry of a quota that has too little left.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExceededQuota<'a> {
+    pub quota: &'a CachedQuota,
+    pub entry: &'a QuotaEntry,
+}
+
+/// The usage that a quota's `status.used` does not tell apart.
+#[derive(Debug, Default)]
+pub(super) struct QuotaUsageIndex {
+    /// By namespace, the Tasks that cannot give way to a new one.
+    kept: HashMap<ObjectName, KeptTasks>,
+    /// By Job, its pending Pods.
+    waiting_pods: BTreeMap<ObjectKey, QuotaUsage>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct KeptTasks {
+    /// Those that have not ended, without waiting launches.
+    live: usize,
+    /// Ended Mesos tasks with updates.
+    unacknowledged: usize,
+}
+
+impl QuotaUsage {
+    /// Returns the usage of these tasks.
+    pub(crate) fn of<'a>(tasks: impl IntoIterator<Item = &'a CachedTask>) -> Self {
+        let mut sum = Self::default();
+        for task in tasks {
+            let requests = task.shape.resources.without_ports().into_regular();
+            let launch = task.waiting_launch.as_ref();
+            let mut limits = launch
+                .map(|launch| launch.limits.clone())
+                .unwrap_or_default();
+            if limits.get(MEM).is_zero() {
+                limits.set(MEM, requests.get(MEM));
+            }
+            sum.add(&Self {
+                tasks: 1,
+                requests,
+                limits,
+            });
+        }
+        sum
+    }
+
+    /// Returns the usage of the smallest task that can run.
+    pub(crate) fn smallest() -> Self {
+        let least = Milli::new(1).unwrap_or_default();
+        let requests = Resources::new([(CPUS, least), (MEM, least)]);
+        Self {
+            tasks: 1,
+            limits: requests.clone(),
+            requests,
+        }
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.tasks += other.tasks;
+        self.requests = self.requests.saturating_add(&other.requests);
+        self.limits = self.limits.saturating_add(&other.limits);
+    }
+
+    pub(super) fn subtract(&mut self, other: &Self) {
+        self.tasks = self.tasks.saturating_sub(other.tasks);
+        self.requests = self.requests.saturating_sub(&other.requests);
+        self.limits = self.limits.saturating_sub(&other.limits);
+    }
+
+    /// Returns how much a task that runs no Pod counts towards an entry.
+    pub(crate) fn amount(&self, entry: &QuotaEntry) -> Milli {
+        match &entry.measure {
+            TaskMeasure::Tasks => units(self.tasks),
+            TaskMeasure::Requests(name) => self.requests.get(name),
+            TaskMeasure::Limits(name) => self.limits.get(name),
+        }
+    }
+}
+
+impl ObjectCache {
+    /// Whether the namespace has a quota.
+    pub(crate) fn has_quota(&self, namespace: &str) -> bool {
+        self.quota_entries(namespace).next().is_some()
+    }
+
+    /// Returns an entry that leaves too little for `wanted`, after the tasks `ahead` of it.
+    pub(crate) fn exceeded_quota(
+        &self,
+        namespace: &str,
+        wanted: &QuotaUsage,
+        ahead: &QuotaUsage,
+    ) -> Option<ExceededQuota<'_>> {
+        self.quota_entries(namespace)
+            .find(|ExceededQuota { entry, .. }| {
+                wanted.amount(entry) > self.quota_left(namespace, entry, ahead)
+            })
+    }
+
+    /// Returns how many times the quotas leave enough for `each`, if they bound that.
+    pub(crate) fn count_within_quota(&self, namespace: &str, each: &QuotaUsage) -> Option<i64> {
+        let counts = self
+            .quota_entries(namespace)
+            .filter_map(|ExceededQuota { entry, .. }| {
+                let left = self.quota_left(namespace, entry, &QuotaUsage::default());
+                left.get().checked_div(each.amount(entry).get())
+            });
+        counts.min()
+    }
+
+    /// Reduces `amount` to what the framework's next tasks may request, besides the `offered` resources.
+    pub(crate) fn clamp_to_quota(
+        &self,
+        framework: &ObjectKey,
+        mut amount: Resources,
+        offered: &Resources,
+    ) -> Resources {
+        let namespace = &framework.namespace;
+        for ExceededQuota { entry, .. } in self.quota_entries(namespace) {
+            let name = match &entry.measure {
+                TaskMeasure::Requests(name) => name,
+                // A task must have these limits then, and they are at least its requests.
+                TaskMeasure::Limits(name) if name == CPUS || name == MEM => name,
+                TaskMeasure::Tasks | TaskMeasure::Limits(_) => continue,
+            };
+            let left = self.quota_left(namespace, entry, &self.waiting_usage(framework));
+            let left = left.saturating_sub(offered.get(name));
+            amount.set(name, amount.get(name).min(left));
+        }
+        amount
+    }
+
+    fn quota_entries<'a>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = ExceededQuota<'a>> + use<'a> {
+        let first = ObjectKey::new(namespace, "");
+        let quotas = self.quotas.iter_from(&first);
+        let own: Vec<&CachedQuota> = quotas
+            .take_while(|quota| quota.key.namespace == first.namespace)
+            .map(|quota| &**quota)
+            .collect();
+        own.into_iter().flat_map(|quota| {
+            let entries = quota.entries.iter();
+            entries.map(move |entry| ExceededQuota { quota, entry })
+        })
+    }
+
+    /// Returns what admission would still allow. Ended tasks and the waiting Pods of arrays give way.
+    fn quota_left(&self, namespace: &str, entry: &QuotaEntry, ahead: &QuotaUsage) -> Milli {
+        let index = &self.quota_usage;
+        let mut used = entry.used;
+        if entry.name == TASK_COUNT_ENTRY {
+            // Ended tasks that must stay are disregarded until the count is twice the limit.
+            let kept = index.kept.get(namespace).copied().unwrap_or_default();
+            let all = units(kept.live + kept.unacknowledged);
+            used = units(kept.live).max(all.saturating_sub(entry.hard));
+        }
+
+        let jobs = index.waiting_pods.range(ObjectKey::new(namespace, "")..);
+        for (job, pods) in jobs.take_while(|(job, _)| *job.namespace == *namespace) {
+            if !self.jobs.get(job).is_some_and(|job| job.yields_quota) {
+                continue;
+            }
+            // The limits of Pods are not cached, so admission decides.
+            used = if matches!(entry.measure, TaskMeasure::Limits(_)) {
+                Milli::ZERO
+            } else {
+                used.saturating_sub(pods.amount(entry))
+            };
+        }
+        (entry.hard.saturating_sub(used)).saturating_sub(ahead.amount(entry))
+    }
+}
+
+impl QuotaUsageIndex {
+    pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
+        let old = delta.old.as_deref();
+        let new = delta.new.as_deref();
+        let [before, after] = [old, new].map(|task| task.map(KeptTasks::of).unwrap_or_default());
+        if before != after {
+            let namespace = &delta.latest().key.namespace;
+            let kept = self.kept.entry(namespace.clone()).or_default();
+            kept.live = (kept.live + after.live).saturating_sub(before.live);
+            kept.unacknowledged =
+                (kept.unacknowledged + after.unacknowledged).saturating_sub(before.unacknowledged);
+            if *kept == KeptTasks::default() {
+                self.kept.remove(namespace);
+            }
+        }
+
+        if let Some(job) = old.and_then(job_of_waiting_pod)
+            && let Some(pods) = self.waiting_pods.get_mut(&job)
+        {
+            pods.subtract(&QuotaUsage::of(old));
+            if pods.tasks == 0 {
+                self.waiting_pods.remove(&job);
+            }
+        }
+        if let Some(job) = new.and_then(job_of_waiting_pod) {
+            self.waiting_pods
+                .entry(job)
+                .or_default()
+                .add(&QuotaUsage::of(new));
+        }
+    }
+}
+
+impl KeptTasks {
+    fn of(task: &CachedTask) -> Self {
+        let has_ended = task.state.is_terminal();
+        Self {
+            live: usize::from(!has_ended && task.waiting_launch.is_none()),
+            unacknowledged: usize::from(
+                has_ended && task.mesos.is_some_and(|acks| !acks.all_acked),
+            ),
+        }
+    }
+}
+
+fn job_of_waiting_pod(task: &CachedTask) -> Option<ObjectKey> {
+    if task.pod.is_none() || task.state != TaskState::Pending || task.killed {
+        return None;
+    }
+    Some(task.key.sibling(task.labels.get(JOB_NAME_LABEL)?))
+}
+
+fn units(count: usize) -> Milli {
+    let units = i64::try_from(count).ok().and_then(Milli::from_units);
+    units.unwrap_or(Milli::MAX)
+}
