@@ -201,10 +201,10 @@ fn a_scheduler_follows_watched_objects_with_gangs_and_preemption_costs() {
         assert!(matches!(ended, Err(DriverError::NoKind(..))), "{ended:?}");
         wait_for_marks(client, "mine", &["lost", "Failed"]).await?;
 
-        let container = json!({"name": "c", "command": ["sleep", "600"], "resources": {"requests": {"cpu": "2"}}});
+        let container = json!({"name": "c", "image": "none", "command": ["sleep", "600"], "resources": {"requests": {"cpu": "2"}}});
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"},
-            "spec": {"schedulerName": "mine", "containers": [container]},
+            "spec": {"schedulerName": "mine", "runtimeClassName": "process", "containers": [container]},
         });
         apply(&cluster, &[json!(Training::crd()), pod]).await?;
         apply(
