@@ -155,7 +155,10 @@ impl FrameworkOffers {
             findings.extend(self.gpu_note());
         }
         findings.extend(scheduler_reasons(&self.framework));
-        findings.extend(self.outstanding());
+        let mut conditions = self.conditions();
+        if !conditions.any(|condition| condition.kind == SCHEDULER_RELEASED) {
+            findings.extend(self.outstanding());
+        }
         findings.extend(self.demand().and_then(backoff));
         findings
     }
