@@ -186,9 +186,9 @@ impl StoreScheduler {
         from_value(self.manifest(name, &spec)).expect("a valid Task")
     }
 
-    /// Only this framework may use it, so a neighbour cannot take the place of a member that is down.
+    /// Only the member's task may use it, so no other can take the place of a member that is down.
     fn reservation(&self, name: &str) -> Reservation {
-        let spec = json!({"pool": "", "resources": {"cpus": "1", "mem": "256Mi"}});
+        let spec = json!({"pool": "", "task": name, "resources": {"cpus": "1", "mem": "256Mi"}});
         from_value(self.manifest(name, &spec)).expect("a valid Reservation")
     }
 

@@ -1,11 +1,13 @@
 //! `RoundChange`: an object that a scheduler creates or deletes, alone or with a launch.
 
+use std::sync::Arc;
+
 use kube::{Resource, ResourceExt};
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{
-    Conversion, Framework, OfferSpec, Reservation, Task, TaskGroup, VolumeObject,
+    Conversion, Framework, OfferSpec, Reservation, ReservationSpec, Task, TaskGroup, VolumeObject,
 };
-use manifests::resources::{DISK, Resources};
+use manifests::resources::{DISK, Milli, Resources};
 use serde_json::json;
 
 use crate::request::operation;
@@ -146,29 +148,56 @@ impl RoundChange {
 pub(crate) struct LaunchChanges(pub(crate) Vec<RoundChange>);
 
 impl LaunchChanges {
+    /// Adds an object that is created with the launch of these tasks.
+    pub(crate) fn create(&mut self, mut object: FrameworkObject, tasks: &[Arc<Task>]) {
+        if let FrameworkObject::Reservation(reservation) = &mut object {
+            set_default_task(&mut reservation.spec, tasks);
+        }
+        self.0.push(RoundChange::Create(object));
+    }
+
+    /// Like [`Self::reservations`], for those that the launched task of this namespace may use.
+    pub(crate) fn reservations_for<'a>(
+        &'a self,
+        namespace: &'a str,
+        task: &'a Task,
+    ) -> impl Iterator<Item = (String, Resources)> {
+        let usable = self.new_reservations().filter(move |reservation| {
+            let spec = &reservation.spec;
+            let affinity = task.spec.reservation_affinity.as_ref();
+            let name = reservation.name_any();
+            (spec.task.is_none() || spec.task == task.metadata.name)
+                && affinity.is_none_or(|affinity| affinity.allows(namespace, (namespace, &name)))
+        });
+        usable.map(name_and_resources)
+    }
+
     /// Returns the name and the resources of each new reservation.
     pub(crate) fn reservations(&self) -> impl Iterator<Item = (String, Resources)> {
+        self.new_reservations().map(name_and_resources)
+    }
+
+    fn new_reservations(&self) -> impl Iterator<Item = &Reservation> {
         self.0.iter().filter_map(|change| {
-            let RoundChange::Create(FrameworkObject::Reservation(it)) = change else {
+            let RoundChange::Create(FrameworkObject::Reservation(reservation)) = change else {
                 return None;
             };
-            Some((it.name_any(), it.spec.resources.exact().unwrap_or_default()))
+            Some(&**reservation)
         })
     }
 
-    /// Returns what the launch takes from its offer. The task and the volumes lie within the reservations.
-    pub(crate) fn total(&self, mut used: Resources) -> Resources {
+    /// Returns what the launch takes from its offer. The task and the volumes lie within the reservations
+    /// that the task may use.
+    pub(crate) fn total(&self, namespace: &str, task: &Task, mut used: Resources) -> Resources {
         for change in &self.0 {
             if let RoundChange::Create(FrameworkObject::Volume(it)) = change {
                 used = used.saturating_add(&Resources::new([(DISK, it.requested_size())]));
             }
         }
-        let reserved = self
-            .reservations()
-            .fold(Resources::default(), |sum, (_, own)| {
-                sum.saturating_add(&own)
-            });
-        Resources::max(&used, &reserved)
+        let add = |sum: Resources, (_, own): (String, Resources)| sum.saturating_add(&own);
+        let usable = self.reservations_for(namespace, task);
+        let beyond = used.saturating_sub(&usable.fold(Resources::default(), add));
+        self.reservations().fold(beyond, add)
     }
 
     /// Returns the changes with the offer's agent and pool.
@@ -204,8 +233,111 @@ impl LaunchChanges {
     }
 }
 
+/// Gives the reservation to the unit's first task, unless the scheduler has given it to one for good. A spec
+/// that lends may be a copy of an earlier launch's.
+///
+/// Schedulers of release 0.4.0 may run further tasks in such a reservation, or replace the task by one of
+/// another name. So it is kept only while its task waits. If it is also large enough for other members of a gang, it
+/// gets no task: they wait whenever the first one does, and the gang could not start again without it.
+fn set_default_task(spec: &mut ReservationSpec, tasks: &[Arc<Task>]) {
+    let Some(first) = tasks.first() else { return };
+    if spec.task.is_some() && !spec.lend {
+        return;
+    }
+
+    let mut reserved = spec.resources.exact().unwrap_or_default().without_ports();
+    reserved.set(DISK, Milli::ZERO);
+    let requested = first.spec.resources.exact().unwrap_or_default();
+    spec.task = if tasks.len() == 1 || requested.contains(&reserved) {
+        first.metadata.name.clone()
+    } else {
+        None
+    };
+    spec.lend = spec.task.is_some();
+}
+
+fn name_and_resources(reservation: &Reservation) -> (String, Resources) {
+    let resources = reservation.spec.resources.exact().unwrap_or_default();
+    (reservation.name_any(), resources)
+}
+
 fn set_if_empty(field: &mut String, default: &str) {
     if field.is_empty() {
         default.clone_into(field);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value};
+
+    use super::*;
+    use crate::TaskUnit;
+    use crate::testing::{RoundBuilder, RoundOutcome};
+
+    fn task(name: &str, affinity: &Value) -> Task {
+        let spec = json!({"resources": {"cpus": "1"}, "reservationAffinity": affinity});
+        Task::new(name, from_value(spec).unwrap())
+    }
+
+    fn reservation(cpus: &str, task: Option<&str>, lend: bool) -> Reservation {
+        let resources = json!({"cpus": cpus, "disk": "1Gi"});
+        let spec = json!({"pool": "", "resources": resources, "task": task, "lend": lend});
+        Reservation::new("r", from_value(spec).unwrap())
+    }
+
+    #[test]
+    fn a_reservation_belongs_to_the_task_that_it_is_created_with() {
+        for (members, given, expected) in [
+            (1, reservation("2", None, false), (Some("t0"), true)),
+            (1, reservation("1", Some("old"), true), (Some("t0"), true)),
+            (1, reservation("1", Some("db"), false), (Some("db"), false)),
+            (2, reservation("1", None, false), (Some("t0"), true)),
+            (2, reservation("2", None, false), (None, false)),
+        ] {
+            let tasks = (0..members).map(|n| Arc::new(task(&format!("t{n}"), &Value::Null)));
+            let mut changes = LaunchChanges::default();
+            changes.create(given.into(), &Vec::from_iter(tasks));
+            let spec = &changes.new_reservations().next().unwrap().spec;
+            assert_eq!((spec.task.as_deref(), spec.lend), expected);
+        }
+    }
+
+    #[test]
+    fn a_launch_needs_more_if_its_task_may_not_use_the_new_reservation() {
+        let builder = RoundBuilder::new().offer("a1", "{resources: {cpus: 1, disk: 1Gi}}");
+        for (affinity, owner, fits) in [
+            (json!({"only": "r"}), None, true),
+            (json!({"only": "other"}), None, false),
+            (json!({"except": ["r"]}), None, false),
+            (Value::Null, Some("db"), false),
+        ] {
+            let mut unit = TaskUnit::new(task("t", &affinity));
+            unit.create(reservation("1", owner, false));
+            let launch = unit.best_fit(&mut builder.build().offers);
+            assert_eq!(launch.is_ok(), fits, "{affinity} {owner:?}: {launch:?}");
+        }
+    }
+
+    #[test]
+    fn a_reserved_offer_goes_only_to_a_task_that_may_use_it() {
+        let offer = |more: &str| format!("{{resources: {{cpus: 1}}, {more}}}");
+        let spec = |more: &str| format!("{{spec: {}}}", offer(more));
+        let builder = RoundBuilder::new()
+            .offer("a1", &offer("reservation: default/any"))
+            .offer("a2", &offer("reservation: default/own, reservedFor: db"))
+            .offer("a3", &offer(""))
+            .task("backup", &spec("reservationAffinity: {except: [any]}"))
+            .task("cache", &spec("reservationAffinity: {only: missing}"))
+            .task("db", &spec(""))
+            .task("web", &spec("reservationAffinity: {only: any}"));
+        let mut round = builder.build();
+        for unit in &round.pending {
+            unit.best_fit(&mut round.offers).ok();
+        }
+        assert_eq!(
+            json!(RoundOutcome::of(round).launched),
+            json!({"backup": "a3", "db": "a2", "web": "a1"})
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kube::ResourceExt;
-use manifests::accept::{POOL_ANNOTATION, check_offer, check_pool};
+use manifests::accept::{POOL_ANNOTATION, check_offer, check_pool, check_reservation};
 use manifests::kinds::{Maintenance, Offer, OfferSpec, Task};
 use manifests::ports;
 use manifests::resources::{Ranges, Resources};
@@ -197,6 +197,10 @@ impl AgentOffer {
         if !self.may_absorb(other) {
             return Err(RefusalCause::Invalid.because("the offers cannot be combined"));
         }
+        if other.spec.reservation.is_some() {
+            unit.tasks()
+                .try_for_each(|task| other.check_source(task, unit))?;
+        }
         self.free_after(&self.free.saturating_add(&other.free), unit)?;
         self.absorb(other);
         self.accept(unit)
@@ -306,7 +310,7 @@ impl AgentOffer {
         }
         let taken = ports::allocate(&task.spec, requested, &usable, &unit.fixed_ports)
             .map_err(|all| resource_refusal(RefusalCause::InsufficientResources, &all))?;
-        self.check_suits(task)?;
+        self.check_suits(task, unit)?;
         if self.would_choose(task, unit) {
             self.scores.check_choice(task, &self.spec)?;
         }
@@ -320,14 +324,27 @@ impl AgentOffer {
                 "the new objects need resources that are neither reserved nor revocable",
             ));
         }
-        let total = changes.total(taken.resources);
+        let total = changes.total(&self.namespace, task, taken.resources);
         total
             .fits_in(&usable)
             .map_err(|all| AcceptRefusal::shortfall(&all))?;
         Ok(free.saturating_sub(&total))
     }
 
-    fn check_suits(&self, task: &Task) -> Result<(), AcceptRefusal> {
+    /// Checks that the task may use the offer's reservation, or its unreserved resources.
+    fn check_source(&self, task: &Task, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
+        let namespace = &self.namespace;
+        let changes = unit.changes_of(task);
+        if changes.is_some_and(|new| new.reservations_for(namespace, task).next().is_some()) {
+            // The launch turns the resources into a reservation that the task may use.
+            return Ok(());
+        }
+        let name = task.metadata.name.as_deref().unwrap_or_default();
+        check_reservation(&self.spec, (namespace, name), &task.spec)
+    }
+
+    fn check_suits(&self, task: &Task, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
+        self.check_source(task, unit)?;
         check_offer(&self.spec, &self.attributes, &task.spec, self.now)?;
         let pool = task.annotations().get(POOL_ANNOTATION);
         check_pool(&task.spec, pool.map(String::as_str), &self.spec.pool)?;

@@ -162,7 +162,8 @@ fn refuse_seconds(offer: &AgentOffer) -> Option<f64> {
 fn accepted_task(namespace: &str, launch: &PlannedLaunch) -> AcceptedTask {
     let task = &launch.task;
     let mut needed = task.spec.resources.exact().unwrap_or_default();
-    let reserved = launch.changes.reservations().filter_map(|(name, own)| {
+    let usable = launch.changes.reservations_for(namespace, task);
+    let reserved = usable.filter_map(|(name, own)| {
         let part = Resources::min(&needed, &own);
         needed = needed.saturating_sub(&part);
         (!part.is_zero()).then(|| (format!("{namespace}/{name}"), part.to_list()))

@@ -22,7 +22,7 @@ pub(crate) struct OfferSearch<'a> {
 #[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
 struct OfferRank {
     score: f64,
-    /// Reserved resources come first, and revocable ones last.
+    /// The task's own reservation comes first, then other reserved resources, and revocable ones last.
     source: i32,
     builtin: f64,
 }
@@ -325,9 +325,10 @@ impl<'a> OfferSearch<'a> {
                 RefusalCause::OfferEnded.because("the offer is being withdrawn")
             }
         })?;
-        // The launch itself may create the Volume.
+        // The launch itself may create the Volume, or the Reservation that the task names.
         let may_pass = |it: &AcceptRefusal| {
-            it.cause == RefusalCause::VolumeUnavailable && !self.unit.changes.0.is_empty()
+            (it.cause == RefusalCause::VolumeUnavailable || it.field == "spec.reservationAffinity")
+                && !self.unit.changes.0.is_empty()
         };
         match score.refusal.as_ref().filter(|it| !may_pass(it)) {
             Some(refusal) => Err(refusal.clone()),
@@ -341,7 +342,8 @@ impl OfferRank {
         let spec = offer.spec();
         Self {
             score,
-            source: i32::from(spec.reservation.is_some()) - i32::from(spec.revocable),
+            source: i32::from(spec.reservation.is_some()) + i32::from(spec.reserved_for.is_some())
+                - i32::from(spec.revocable),
             builtin: -cost,
         }
     }

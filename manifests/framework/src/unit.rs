@@ -129,8 +129,11 @@ impl TaskUnit {
     ///
     /// A Reservation or Volume takes its resources from the offer of the first task, and gets its agent and
     /// pool. That task uses the Reservation, and so does a Volume if it has `disk`.
+    ///
+    /// The Reservation is kept for that task whenever it waits to restart. Set its `spec.task` to keep other
+    /// tasks out at all times.
     pub fn create(&mut self, object: impl Into<FrameworkObject>) {
-        self.changes.0.push(RoundChange::Create(object.into()));
+        self.changes.create(object.into(), &self.tasks);
         self.request_offers();
     }
 

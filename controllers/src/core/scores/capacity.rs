@@ -239,7 +239,8 @@ impl<'a> ChoosableCapacity<'a> {
                     continue;
                 }
                 let holds = account.holds().iter();
-                let own = holds.filter(|(_, held)| held.serves(pool, Some(&self.framework.key)));
+                let own = holds
+                    .filter(|hold| self.core.cache.may_offer_hold(*hold, self.framework, pool));
                 for (key, _) in own {
                     let source = Some(key.clone());
                     let free = account.free(&source).into_owned().without_revocable();
