@@ -1,5 +1,6 @@
 //! Reservations that belong to one task, and tasks that name or refuse a reservation.
 
+use controllers::core::ScoreScope;
 use controllers::model::ObjectKey;
 use serde_json::{Value, json};
 use simulation::allocator::ControllerSimulation;
@@ -86,6 +87,45 @@ fn an_external_scheduler_cannot_give_the_databases_reservation_to_its_backup() {
     assert!(refusal.contains(cause), "{refusal}");
     launch(&mut sim, &["db"]).unwrap();
     assert_eq!(source(&sim, "db"), "default/r");
+}
+
+#[test]
+fn scores_and_choices_keep_a_reservation_for_its_task() {
+    let mut sim = played(
+        "pool p
+         agent n1 cpus=4
+         reservation own pool=p cpus=2 task=db
+         reservation foreign pool=p cpus=2 task=huge
+         pass 100
+         framework f pool=p
+         task huge framework=f cpus=9
+         framework e pool=p external chooses
+         task backup framework=e cpus=2
+         task db framework=e cpus=2
+         pass 1000",
+    );
+    let key = ObjectKey::new("default", "e");
+    let now = sim.server.now_ms.into();
+    let scores = sim.core.scores(&key, ScoreScope::AllAgents, now).unwrap();
+    let offers = scores.capacity.iter().flatten().map(|free| &free.offer);
+    let reserved =
+        offers.filter_map(|offer| offer.reservation.as_ref().zip(offer.reserved_for.as_ref()));
+    assert_eq!(
+        json!(Vec::from_iter(reserved)),
+        json!([["default/own", "db"]])
+    );
+    let fitting = scores.units.iter().flatten().filter(|task| {
+        let score = scores.classes[task.class.unwrap()].get("n1");
+        score.is_some_and(|score| score.refusal.is_none())
+    });
+    assert_eq!(Vec::from_iter(fitting.map(|task| &task.name)), ["db"]);
+
+    play(
+        &mut sim,
+        "choose backup agent=n1\npass 1000\nchoose db agent=n1",
+    );
+    assert_eq!(source(&sim, "backup"), Value::Null);
+    assert_eq!(source(&sim, "db"), "default/own");
 }
 
 #[test]
