@@ -227,9 +227,8 @@ impl AgentOffer {
 
     /// Records a launch whose resources are taken already.
     pub(crate) fn push(&mut self, task: &Arc<Task>, unit: &TaskUnit) {
-        let counted = self.counted(task, unit);
-        let is_chosen = counted.is_chosen;
-        self.scores.add(counted);
+        let is_chosen = self.would_choose(task, unit);
+        self.scores.add(self.counted(task));
         if let Some(left) = self.offered_after(task, unit) {
             self.offered = Some(left);
         }
@@ -245,11 +244,10 @@ impl AgentOffer {
     }
 
     /// Describes the launch of the task as the next one.
-    pub(crate) fn counted<'a>(&'a self, task: &'a Task, unit: &TaskUnit) -> CountedLaunch<'a> {
+    pub(crate) const fn counted<'a>(&'a self, task: &'a Task) -> CountedLaunch<'a> {
         CountedLaunch {
             task,
             offer: &self.spec,
-            is_chosen: self.would_choose(task, unit),
         }
     }
 
@@ -314,6 +312,7 @@ impl AgentOffer {
         if self.would_choose(task, unit) {
             self.scores.check_choice(task, &self.spec)?;
         }
+        self.scores.check_headroom(task, &self.spec)?;
         let Some(changes) = unit.changes_of(task) else {
             return Ok(free.saturating_sub(&taken.resources));
         };

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use manifests::accept::{AgentScore, PlacementScores, PoolHeadroom, ScoredTask};
 use manifests::kinds::{OfferSpec, Task};
-use manifests::resources::Resources;
+use manifests::resources::{ResourceList, Resources};
 
 use crate::{AcceptRefusal, RefusalCause};
 
@@ -16,6 +16,8 @@ pub(crate) struct RoundScores {
     tasks: BTreeMap<String, (usize, Option<usize>)>,
     classes: Vec<BTreeMap<String, AgentScore>>,
     headroom: BTreeMap<String, PoolHeadroom>,
+    /// By pool: what the outstanding offers have of its limits. Launches can use that besides the headroom.
+    offered: BTreeMap<String, Resources>,
     launches: Mutex<LaunchTotals>,
 }
 
@@ -24,7 +26,7 @@ pub(crate) struct RoundScores {
 struct LaunchTotals {
     /// The number of launches and their cost, by counter.
     counters: BTreeMap<usize, (i32, f64)>,
-    /// By pool: the number of launches, and what they take beyond offers and reservations.
+    /// By pool: the number of launches, and what they take beyond reservations.
     pools: BTreeMap<String, (usize, Resources)>,
 }
 
@@ -33,12 +35,19 @@ struct LaunchTotals {
 pub(crate) struct CountedLaunch<'a> {
     pub(crate) task: &'a Task,
     pub(crate) offer: &'a OfferSpec,
-    /// Whether it is a choice. The pool is charged for an offer already.
-    pub(crate) is_chosen: bool,
 }
 
 impl RoundScores {
-    pub(crate) fn new(scores: PlacementScores) -> Self {
+    pub(crate) fn new<'a>(
+        scores: PlacementScores,
+        offers: impl Iterator<Item = &'a OfferSpec>,
+    ) -> Self {
+        let mut offered = BTreeMap::<String, Resources>::new();
+        for offer in offers {
+            let sum = offered.entry(offer.pool.clone()).or_default();
+            *sum = sum.saturating_add(&limited_part(&offer.resources, offer));
+        }
+
         let units = scores.units.into_iter().enumerate();
         let tasks = units.flat_map(|(place, unit)| {
             let placed = move |task: ScoredTask| (task.name, (place, task.class));
@@ -48,6 +57,7 @@ impl RoundScores {
             tasks: tasks.collect(),
             classes: scores.classes,
             headroom: scores.headroom,
+            offered,
             launches: Mutex::default(),
         }
     }
@@ -98,11 +108,11 @@ impl RoundScores {
         if let Some(refusal) = &score.refusal {
             return Err(refusal.clone());
         }
-        self.cost(score)?;
-        self.check_headroom(task, offer)
+        self.cost(score).map(drop)
     }
 
-    /// Checks that the pool's cap and limits leave enough for the choice of one more task.
+    /// Checks that the pool's cap and limits leave enough for one more launch. Accepts count too, or
+    /// they could take the place of a task that is ahead in the queue.
     pub(crate) fn check_headroom(
         &self,
         task: &Task,
@@ -120,8 +130,9 @@ impl RoundScores {
         }
 
         let left = headroom.resources.exact().unwrap_or_default();
-        let left = left.saturating_sub(&taken);
-        let needed = unreserved_request(task, offer);
+        let offered = self.offered.get(pool).cloned().unwrap_or_default();
+        let left = left.saturating_add(&offered).saturating_sub(&taken);
+        let needed = limited_part(&task.spec.resources, offer);
         let mut limited = headroom.resources.iter().map(|(name, _)| name);
         match limited.find(|name| needed.get(name) > left.get(name)) {
             Some(name) => Err(RefusalCause::InsufficientResources.because(format!(
@@ -137,7 +148,7 @@ impl RoundScores {
         self.count_steps(&mut totals, launch, 1);
         let (count, taken) = totals.pools.entry(launch.offer.pool.clone()).or_default();
         *count += 1;
-        *taken = taken.saturating_add(&launch.new_charge());
+        *taken = taken.saturating_add(&launch.charge());
     }
 
     /// Takes a launch back.
@@ -146,7 +157,7 @@ impl RoundScores {
         self.count_steps(&mut totals, launch, -1);
         let (count, taken) = totals.pools.entry(launch.offer.pool.clone()).or_default();
         *count -= 1;
-        *taken = taken.saturating_sub(&launch.new_charge());
+        *taken = taken.saturating_sub(&launch.charge());
     }
 
     fn count_steps(&self, totals: &mut LaunchTotals, launch: CountedLaunch<'_>, by: i32) {
@@ -164,12 +175,8 @@ impl RoundScores {
 }
 
 impl CountedLaunch<'_> {
-    fn new_charge(self) -> Resources {
-        if self.is_chosen {
-            unreserved_request(self.task, self.offer)
-        } else {
-            Resources::default()
-        }
+    fn charge(self) -> Resources {
+        limited_part(&self.task.spec.resources, self.offer)
     }
 }
 
@@ -183,11 +190,11 @@ pub(crate) fn unsuitable(by_agent: &BTreeMap<String, AgentScore>) -> AcceptRefus
 }
 
 /// Returns what counts against limits. A reservation counts already, and revocable CPUs never do.
-fn unreserved_request(task: &Task, offer: &OfferSpec) -> Resources {
+fn limited_part(resources: &ResourceList, offer: &OfferSpec) -> Resources {
     if offer.reservation.is_some() {
         return Resources::default();
     }
-    let requested = task.spec.resources.exact().unwrap_or_default();
+    let requested = resources.exact().unwrap_or_default();
     if offer.revocable {
         requested.into_revocable()
     } else {

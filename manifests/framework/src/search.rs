@@ -167,7 +167,7 @@ impl<'a> OfferSearch<'a> {
             let usable = offers.get(domain).or_else(|| offers.get(&None));
             let choice = self.best(task, usable.into_iter().flatten().copied(), order)?;
             let offer = &mut self.offers[choice.index];
-            offer.scores.add(offer.counted(task, self.unit));
+            offer.scores.add(offer.counted(task));
             undo.push((
                 task,
                 choice.index,
@@ -178,7 +178,7 @@ impl<'a> OfferSearch<'a> {
         let choices = choices.collect();
         for (task, index, free) in undo.into_iter().rev() {
             let offer = &mut self.offers[index];
-            offer.scores.remove(offer.counted(task, self.unit));
+            offer.scores.remove(offer.counted(task));
             offer.free = free;
         }
         choices
@@ -229,7 +229,7 @@ impl<'a> OfferSearch<'a> {
             let Some(allowed) = allowed.filter(|score| score.refusal.is_none()) else {
                 continue;
             };
-            if offer.would_choose(task, self.unit) && scores.check_headroom(task, spec).is_err() {
+            if scores.check_headroom(task, spec).is_err() {
                 continue;
             }
             self.comparisons += 1;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use manifests::accept::{FreeCapacity, PlacementScores};
-use manifests::kinds::{AgentChoice, OfferSpec, Task};
+use manifests::kinds::{AgentChoice, Offer, OfferSpec, Task};
 use serde_json::json;
 
 use super::demand::RoundDemand;
@@ -45,7 +45,8 @@ impl DriverSession {
         self.demand.observe(&scores);
         let capacity = scores.capacity.take();
         let has_capacity = capacity.is_some();
-        let scores = Arc::new(RoundScores::new(scores));
+        let offered = self.open_offers().map(|offer| &offer.spec);
+        let scores = Arc::new(RoundScores::new(scores, offered));
         if self.is_binding(&scores, now) {
             return Vec::new();
         }
@@ -127,11 +128,15 @@ impl DriverSession {
         }
     }
 
+    fn open_offers(&self) -> impl Iterator<Item = &Offer> {
+        let all = self.cache.offers.records().iter();
+        all.filter_map(|(name, offer)| (!self.ended_offers.contains(name)).then_some(offer))
+    }
+
     /// Returns the outstanding offers and the free capacity, as one for each agent, pool and reservation.
     fn offers(&self, input: RoundInput, now: Timestamp) -> Vec<AgentOffer> {
         let mut merged = BTreeMap::<OfferKey, AgentOffer>::new();
-        let all = self.cache.offers.records().iter();
-        for (_, offer) in all.filter(|(name, _)| !self.ended_offers.contains(*name)) {
+        for offer in self.open_offers() {
             merged
                 .entry(key_of(&offer.spec))
                 .and_modify(|known| known.merge(offer))

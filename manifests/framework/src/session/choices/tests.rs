@@ -144,6 +144,32 @@ fn choices_stop_at_the_cap_and_at_the_limit() {
 }
 
 #[test]
+fn accepts_stop_at_the_cap() {
+    let mut fixture = ChoiceFixture::new(best_fit);
+    fixture.headroom = json!({"tasks": 1});
+    fixture.pending("a b");
+    fixture.offer("n1", 1);
+    fixture.offer("n2", 1);
+    let sent = fixture.step(0, "a b", &[("n1", 1), ("n2", 1)]);
+    assert_eq!(sent, ["suppressed true", "decline n2", "accept n1"]);
+}
+
+#[test]
+fn a_choice_can_use_the_part_of_a_limit_that_an_offer_has() {
+    let mut fixture = ChoiceFixture::new(|round| {
+        for unit in &round.pending {
+            let on_n2 = |_: &Task, offer: &AgentOffer| Some(f64::from(offer.spec().agent == "n2"));
+            unit.best_fit_by(&mut round.offers, on_n2).ok();
+        }
+    });
+    fixture.headroom = json!({"resources": {"cpus": "0"}});
+    fixture.pending("a b");
+    fixture.offer("n1", 1);
+    let sent = fixture.step(0, "a b", &[("n1", 4), ("n2", 4)]);
+    assert_eq!(sent, ["suppressed true", "decline n1", "a on n2"]);
+}
+
+#[test]
 fn an_offer_is_accepted_for_what_it_covers_or_else_declined_at_once() {
     let mut fixture = ChoiceFixture::new(best_fit);
     fixture.pending("a b");
