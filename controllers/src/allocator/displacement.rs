@@ -4,17 +4,23 @@
 //! |---|---|
 //! | that fits nowhere else | it is unused or its framework is served later, and nothing suggests that it will be accepted |
 //! | that would go to a more loaded agent | capacity is not scarce, and nothing suggests that it will be accepted |
-//! | that would lose a preference, or its scheduler's choice | capacity is not scarce |
+//! | that would lose a preference | capacity is not scarce |
+//! | whose scheduler has chosen the agent | capacity is not scarce, and would not be if it were shared with a waiting task |
 //!
 //! The preemptor handles the remaining cases (`preempt/offer_victims.rs`).
 
 use std::cell::OnceCell;
 
+use manifests::resources::Resources;
+
 use super::Allocator;
 use crate::fairness::Contender;
-use crate::model::{ObjectKey, ObjectName};
+use crate::model::{ObjectKey, ObjectName, sum_scalars};
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 use crate::tracked_offers::TrackedOffer;
+
+/// Maximum number of waiting frameworks that are examined for a choice.
+const WAITING_MAX: usize = 32;
 
 /// What a task must gain for an offer to give way: the rows of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +71,28 @@ impl<'a> Displacer<'a> {
         self.unit.total().scalars().any(|(name, each)| {
             let idle = ledger.free().get(name).as_u128() + ledger.offered().get(name).as_u128();
             units > 1 && 2 * each.as_u128() * units as u128 > idle
+        })
+    }
+
+    /// Whether a chosen task takes offers that have a cost. Unlike a built-in one, it may fit nowhere else. It
+    /// would then overtake the frameworks that wait for those offers to end, unless there is plenty for both.
+    pub(crate) fn yields_to_choice(&self) -> bool {
+        if self.is_scarce() {
+            return false;
+        }
+        let ledger = self.allocator.ledger();
+        let idle = sum_scalars([ledger.free(), ledger.offered()]);
+        let own = self.unit.total();
+        let competes = |theirs: &Resources| {
+            let both = sum_scalars([&own, theirs]);
+            idle.contains(theirs) && !idle.contains(&both.saturating_add(&both))
+        };
+        let others = self.queue.frameworks().filter(|key| *key != self.framework);
+        !others.take(WAITING_MAX).any(|key| {
+            // The placeholders of a framework that has launched nothing are a guess.
+            let has_placeholders = self.allocator.demands.has_launched(key);
+            self.queue
+                .has_blocked_request(key, has_placeholders, &competes)
         })
     }
 

@@ -83,6 +83,18 @@ impl SchedulingQueue {
         all.map(|(framework, queue)| (framework, queue.startable_total()))
     }
 
+    /// Whether `selects` accepts the request of one of the framework's blocked classes.
+    pub(crate) fn has_blocked_request(
+        &self,
+        framework: &ObjectKey,
+        with_placeholders: bool,
+        selects: &dyn Fn(&Resources) -> bool,
+    ) -> bool {
+        let queue = self.frameworks.get(framework).into_iter();
+        let mut requests = queue.flat_map(|queue| queue.blocked_requests(with_placeholders));
+        requests.any(|request| selects(&request))
+    }
+
     /// Whether a framework other than this one has anything in the queue.
     pub(crate) fn has_others(&self, framework: &ObjectKey) -> bool {
         self.frameworks.keys().any(|other| other != framework)

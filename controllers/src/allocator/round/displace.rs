@@ -66,7 +66,7 @@ impl AllocationRound<'_> {
         // placement. The allocator does not know what an external scheduler prefers, and takes it
         // that its choice is such an improvement.
         let mut best = search(DisplacementCost::Nothing, among).or_else(|| {
-            let is_preferred = request.chosen_agent.is_some() && !displacer.is_scarce();
+            let is_preferred = request.chosen_agent.is_some() && displacer.yields_to_choice();
             is_preferred.then(|| search(DisplacementCost::Preference, among))?
         })?;
 
@@ -130,7 +130,7 @@ impl AllocationRound<'_> {
             return None;
         }
         let displacer = self.displacer(context);
-        let max = if context.unit.is_chosen() && !displacer.is_scarce() {
+        let max = if context.unit.is_chosen() && displacer.yields_to_choice() {
             DisplacementCost::Preference
         } else {
             DisplacementCost::Nothing

@@ -10,9 +10,11 @@ use super::ScoreClass;
 use super::scorer::ClassScorer;
 use crate::allocator::{DisplacementCost, Displacer, LaunchObstacle, describe_offer};
 use crate::core::ControllerCore;
-use crate::ledger::{AgentAccount, ChargeTarget, ResourceSource};
+use crate::ledger::{AgentAccount, ChargeTarget, PeerEffect, ResourceSource};
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectName};
-use crate::placement::{ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest};
+use crate::placement::{
+    ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, penalty_cost,
+};
 use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
 
@@ -22,8 +24,8 @@ const DESCRIPTION_BYTES_MAX: usize = 8 << 20;
 /// About the size of an agent's description, without its attributes and labels.
 const DESCRIPTION_BYTES: usize = 256;
 
-/// The cost of taking an offer that is likely to be accepted, or capacity that is held for a guarantee. As for a
-/// built-in task, it outweighs any difference in load, but no preference.
+/// The cost of taking an offer that is likely to be accepted. As for a built-in task, it outweighs any
+/// difference in load, but no preference.
 const SECOND_CHOICE_COST: f64 = 7.0;
 
 /// The agents of one response.
@@ -79,7 +81,7 @@ impl<'a> ChoosableCapacity<'a> {
         let pool = first.pools.first().unwrap_or(&framework.pool);
         let state = (&core.allocator, &core.queue);
         let displacer = Displacer::new(state, &framework.key, pool, first.unit);
-        let is_scarce = displacer.is_scarce();
+        let takes_costly = displacer.yields_to_choice();
 
         let ledger = core.allocator.ledger();
         let mut smallest = first.task.shape.resources.without_ports();
@@ -105,7 +107,7 @@ impl<'a> ChoosableCapacity<'a> {
             }
             let offers = (account.holds().len() + 1) * framework.all_pools().count();
             bytes += offers * description_bytes(agent);
-            let candidate = CandidateAgent::new(agent, account, &displacer, is_scarce);
+            let candidate = CandidateAgent::new(agent, account, &displacer, takes_costly);
             found.agents.push(candidate);
         }
         found
@@ -301,19 +303,19 @@ impl<'a> CandidateAgent<'a> {
         agent: &'a CachedAgent,
         account: &'a AgentAccount,
         displacer: &Displacer<'_>,
-        is_scarce: bool,
+        takes_costly: bool,
     ) -> Self {
         let without = |max| {
             let offers = displacer.offers_up_to(&agent.name, max);
             TrackedOffer::account_without(account, offers)
         };
-        let idle = without(if is_scarce {
-            DisplacementCost::Nothing
-        } else {
+        let idle = without(if takes_costly {
             DisplacementCost::Load
+        } else {
+            DisplacementCost::Nothing
         });
         let mut costed = displacer.costed_offers(&agent.name);
-        let has_more = !is_scarce && costed.any(|(cost, _)| cost == DisplacementCost::Preference);
+        let has_more = takes_costly && costed.any(|(cost, _)| cost == DisplacementCost::Preference);
         Self {
             agent,
             idle: idle.map_or(Cow::Borrowed(account), Cow::Owned),
@@ -339,9 +341,15 @@ impl<'a> CandidateAgent<'a> {
             Ok(cost) => (cost, &wanted.request),
             Err(obstacle) if !has_second_choice => return Err(obstacle),
             Err(_) => {
-                let request = &wanted.beside_guarantees;
-                let cost = scorer.check(class, (self.agent, widest), request)?;
-                (cost + SECOND_CHOICE_COST, request)
+                let check = |request| scorer.check(class, (self.agent, widest), request);
+                if let Ok(cost) = check(&wanted.request) {
+                    (cost + SECOND_CHOICE_COST, &wanted.request)
+                } else {
+                    // A guarantee's hold moves only for a task that fits nowhere else, and may be unable to.
+                    let cost = check(&wanted.beside_guarantees)?;
+                    let last = penalty_cost(PeerEffect::REQUIRED_WEIGHT);
+                    (cost + last, &wanted.beside_guarantees)
+                }
             }
         };
 

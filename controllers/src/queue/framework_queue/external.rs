@@ -9,6 +9,9 @@ use crate::queue::rank::{ClassRank, TaskRank};
 /// No more tasks of a class count towards [`FrameworkQueue::startable_total`], which bounds its cost.
 const COUNTED_MAX: usize = 4_096;
 
+/// Likewise, the classes for [`FrameworkQueue::blocked_requests`].
+const CLASSES_MAX: usize = 16;
+
 impl FrameworkQueue {
     /// Changes the demand of a class. One that had none is tried on all agents.
     pub(in crate::queue) fn set_demand(&mut self, class: &TaskClass, demand: ClassDemand) {
@@ -40,6 +43,20 @@ impl FrameworkQueue {
     pub(in crate::queue) fn has_chosen(&self) -> bool {
         let last = self.class_queues.keys().next_back();
         matches!(last, Some(TaskClass::Chosen(..)))
+    }
+
+    /// Returns what one task requests, for some of the blocked classes that wait for capacity.
+    pub(in crate::queue) fn blocked_requests(
+        &self,
+        with_placeholders: bool,
+    ) -> impl Iterator<Item = Resources> {
+        let classes = self.class_queues.values().take(CLASSES_MAX);
+        let waiting = classes.filter(move |queue| {
+            queue.is_blocked
+                && queue.demand.count() > 0
+                && (with_placeholders || queue.demand != ClassDemand::Placeholders)
+        });
+        waiting.map(|queue| queue.shape.resources.without_ports())
     }
 
     /// Returns about what the tasks request that may start now: those that are not blocked, or are left to

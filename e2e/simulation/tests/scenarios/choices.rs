@@ -247,3 +247,44 @@ fn scores_count_idle_offers_as_free_and_show_the_limits() {
     assert_eq!(headroom.tasks, Some(2));
     assert_eq!(headroom.resources.exact().unwrap().to_string(), "cpus 3");
 }
+
+#[test]
+fn what_a_guarantee_holds_costs_more_than_any_preference() {
+    let mut scores = scores_after(&format!(
+        "{CLUSTER}
+         pool q guarantees=cpus:2
+         task t framework=e cpus=1"
+    ));
+    let mut costs = Vec::from_iter(scores().classes[0].values().map(|score| score.cost));
+    costs.sort_by(f64::total_cmp);
+    // A preference has a weight of at most 100, and each unit of that costs 8.
+    assert!(costs[1] - costs[0] > 800.0, "{costs:?}");
+}
+
+#[test]
+fn a_choice_does_not_take_a_fresh_offer_for_which_another_framework_waits() {
+    for (rival, expected) in [
+        ("", "t Staging n1"),
+        ("task w framework=r cpus=1", "t Pending -\nw Pending -"),
+    ] {
+        check(
+            &format!(
+                "pool p
+                 pool q
+                 pool s
+                 agent n1 cpus=2
+                 framework busy pool=s external
+                 accept n1 tasks=a cpus=1 refuse=1
+                 pass 2000
+                 framework e pool=p external chooses
+                 framework r pool=q external
+                 {rival}
+                 pass 100
+                 task t framework=e cpus=1
+                 choose t agent=n1
+                 show tasks"
+            ),
+            &format!("a Staging n1\n{expected}"),
+        );
+    }
+}
