@@ -70,8 +70,6 @@ pub(super) struct SchedulerWorld<'a> {
     pub(super) running: BTreeMap<String, ObservedRun>,
     /// When the agent reports the end of each task, and with which status.
     ends: BTreeMap<String, (u64, Value)>,
-    /// Whether a task has ended since the quota was counted.
-    is_quota_stale: bool,
     start_ms: u64,
     rng: ScenarioRng,
 }
@@ -91,7 +89,6 @@ impl<'a> SchedulerWorld<'a> {
             evictions: Vec::new(),
             running: BTreeMap::new(),
             ends: BTreeMap::new(),
-            is_quota_stale: false,
             rng: ScenarioRng(seed),
         }
     }
@@ -164,19 +161,7 @@ impl<'a> SchedulerWorld<'a> {
             self.cluster.sim.core.handle(Event::Tick, next_ms);
             self.run_controllers()?;
         }
-        self.recount_quota()
-    }
-
-    /// A server recounts soon after a task's end. Here a write of the quota causes that.
-    fn recount_quota(&mut self) -> PromiseResult {
-        let is_stale = std::mem::take(&mut self.is_quota_stale);
-        if !is_stale || self.cluster.get("resourcequotas", "quota").is_null() {
-            return Ok(());
-        }
-        let counted = self.cluster.sim.now_ms().to_string();
-        let patch = json!({ "metadata": { "annotations": { "counted": counted } } });
-        self.cluster.patch("resourcequotas", "quota", &patch)?;
-        self.run_controllers()
+        Ok(())
     }
 
     fn run_controllers(&mut self) -> PromiseResult {
@@ -245,7 +230,6 @@ impl<'a> SchedulerWorld<'a> {
     fn observe_end(&mut self, framework: &str, name: &str, task: &Value) {
         let has_run = self.running.remove(name).is_some();
         self.ends.remove(name);
-        self.is_quota_stale |= has_run;
         if let Some(scheduler) = self.mesos.get_mut(framework) {
             scheduler.on_end(name, task, has_run);
         }
