@@ -48,11 +48,6 @@ class Fit(NamedTuple):
     # The task's own reservation comes first, then any other, and revocable CPUs last.
     preference: int
 
-    @property
-    def uncharged(self) -> Resources:
-        """What it adds to its pool's usage. The pool is charged for offers and reservations already."""
-        return self.parts.get(UNRESERVED, {}) if self.is_choice else {}
-
 
 class Launch(NamedTuple):
     unit: "TaskUnit"
@@ -144,7 +139,7 @@ class AgentOffer:
             self._fits[key] = self._find_fit(needs)
         fit = self._fits[key]
         # Under a cap, the server would admit the accepts of a round in any order, and not in the queue's.
-        if fit and needs.may_choose and not self._scores.has_headroom(self._pool, fit.uncharged):
+        if fit and needs.may_choose and not self._scores.has_headroom(self._pool, self._limited(fit.parts)):
             return None
         return fit
 
@@ -174,6 +169,11 @@ class AgentOffer:
         reserved = (1 if self._owners[source] is None else 2 for source in parts if source != UNRESERVED)
         return Fit(parts, is_choice, share(needs.resources, self.free), max(reserved, default=0) - self._is_revocable)
 
+    def _limited(self, parts: Sources) -> Resources:
+        """Returns what counts against the pool's headroom. Reservations count already, and revocable CPUs do not."""
+        unreserved = parts.get(UNRESERVED, {})
+        return {name: amount for name, amount in unreserved.items() if name != "cpus"} if self._is_revocable else unreserved
+
     def _push(self, launch: Launch) -> None:
         self._launches.append(launch)
         self._charge(launch, 1)
@@ -190,7 +190,7 @@ class AgentOffer:
             offer.free = total(*offer._left.values())
             offer._fits.clear()
         self._scores.count(launch.score, times)
-        self._scores.charge(self._pool, launch.fit.uncharged, times)
+        self._scores.charge(self._pool, self._limited(parts), times)
 
 
 class OfferList(list[AgentOffer]):
@@ -227,6 +227,8 @@ def combine(
         agent = key[1]
         one = AgentOffer(real.get(key, []), free.get(key, []), loads.get(agent), scores, refused.get(agent, set()))
         combined.append(one)
+        # An offer that fills a limit must not keep the tasks from other agents.
+        scores.add_headroom(one._pool, one._limited(one._offered))
         if key in free:
             twins = by_agent.setdefault(key[:2], [])
             for twin in twins:

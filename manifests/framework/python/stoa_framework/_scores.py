@@ -62,6 +62,10 @@ class RoundScores:
         limited = {name: amount for name, amount in unreserved.items() if name in left}
         return self._tasks_left.get(pool, 1) > 0 and contains(left, limited)
 
+    def add_headroom(self, pool: str, offered: Resources) -> None:
+        if left := self._resources_left.get(pool):
+            self._resources_left[pool] = {name: amount + offered.get(name, 0) for name, amount in left.items()}
+
     def charge(self, pool: str, unreserved: Resources, launches: int) -> None:
         """Takes a launch from the pool's headroom with 1, and returns it with -1."""
         if pool in self._tasks_left:

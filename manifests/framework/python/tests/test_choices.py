@@ -71,6 +71,12 @@ class Choices(unittest.TestCase):
         [request] = Rig(["ab"], [offer("a1", 1), offer("a2", 1)], [offer("a1", 1)]).step()
         self.assertEqual(writes(request), [("choice", "a", "a1"), ("choice", "b", "a2")])
 
+    def test_an_offer_that_fills_a_limit_leaves_its_headroom_to_a_better_agent(self):
+        rig = Rig(["a", "b"], [offer("a1", 2), offer("a2", 1)], [offer("a2", 1)])
+        rig.scores["headroom"] = {"p": {"resources": {"cpus": "0"}}}
+        [request] = rig.step()
+        self.assertEqual(writes(request), [("choice", "a", "a1")])
+
     def test_two_pools_share_the_capacity_of_an_agent(self):
         [request] = Rig(["a", "b"], [offer("a1", 1), offer("a1", 1, pool="q")]).step()
         self.assertEqual(writes(request), [("choice", "a", "a1")])
