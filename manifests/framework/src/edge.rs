@@ -295,6 +295,11 @@ impl Driver {
             };
             match watched {
                 Err(error) if error.code() == Some(403) => return Err(error.into()),
+                // There are no rounds until every kind is listed, so the scheduler must learn why.
+                Err(error) if !session.is_synced() => {
+                    let text = client::error_chain(&error);
+                    session.warn("no rounds yet", text, scheduler, Timestamp::now());
+                }
                 Err(_retried) => {}
                 Ok(()) => due = due.min(Instant::now() + delay),
             }

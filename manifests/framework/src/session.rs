@@ -183,6 +183,11 @@ impl DriverSession {
             .any(|it| !self.ended_offers.contains(it))
     }
 
+    /// Whether every watched kind has been listed.
+    pub(crate) fn is_synced(&self) -> bool {
+        self.cache.is_synced()
+    }
+
     /// Whether the cache shows the earlier rounds' writes.
     fn is_current(&self, now: Timestamp) -> bool {
         let has_observed = self.unobserved.is_empty() && self.unobserved_changes.is_empty();
