@@ -1,5 +1,5 @@
 //! Indexes the waiting launches: tasks that a Mesos framework has launched, and that a `maxRunning` or a
-//! ResourceQuota has not let start yet (decision 090).
+//! ResourceQuota has not let start yet (decision 089).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

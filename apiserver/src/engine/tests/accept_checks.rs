@@ -83,7 +83,7 @@ async fn a_verdict_of_an_earlier_epoch_commits_nothing() {
     fixture
         .engine
         .allocator
-        .connect(Box::new(next), Box::new(|_, _| ready(None).boxed()));
+        .connect(Box::new(next), Box::new(|_| ready(None).boxed()));
     fixture.create("tasks", task("x")).await.unwrap();
     let refused = accept(&fixture, names(&["x"]), "").await.unwrap_err();
     assert_eq!(refused.code(), 409, "{refused}");

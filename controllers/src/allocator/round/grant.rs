@@ -256,7 +256,8 @@ impl AllocationRound<'_> {
             return false;
         }
 
-        let Some(amount) = self.undeclined_size(to, target, amount, base, !slice && base.is_zero())
+        let Some(amount) =
+            self.undeclined_size(to, target, &amount, base, !slice && base.is_zero())
         else {
             return false;
         };

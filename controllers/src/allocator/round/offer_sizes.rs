@@ -21,13 +21,13 @@ impl AllocationRound<'_> {
         &mut self,
         to: &OfferRecipient,
         target: &ChargeTarget,
-        amount: Resources,
+        amount: &Resources,
         base: &Resources,
         may_halve: bool,
     ) -> Option<Resources> {
         let minimums = to.framework.demand.requirements.minimums(&to.pool);
         let usable = self.usable_part(to, target, amount.clone());
-        if usable != amount && !self.is_worth_offering(to, target, &amount, &usable) {
+        if usable != *amount && !self.is_worth_offering(to, target, amount, &usable) {
             return None;
         }
         let amount = usable;

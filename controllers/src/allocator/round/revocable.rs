@@ -103,7 +103,7 @@ impl AllocationRound<'_> {
 
         let amount = shown.into_revocable();
         let target = to.charge_target(&agent.name, None);
-        let Some(amount) = self.undeclined_size(to, &target, amount, &Resources::default(), false)
+        let Some(amount) = self.undeclined_size(to, &target, &amount, &Resources::default(), false)
         else {
             return false;
         };

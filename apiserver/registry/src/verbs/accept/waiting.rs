@@ -1,5 +1,5 @@
 //! Waiting launches: the new tasks of a Mesos framework that a `maxRunning` or a ResourceQuota does not let
-//! start yet (decision 090).
+//! start yet (decision 089).
 //!
 //! Such a framework sees neither limit, and would lose each launch that an accept refuses. So the task stays
 //! Pending, with the offer's agent as its choice, and the allocator binds it later.
