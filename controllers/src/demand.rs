@@ -206,6 +206,13 @@ impl Demands {
             .is_some_and(|demand| demand.history.has_launched())
     }
 
+    /// Whether the framework has launched nothing, and has declined one of its latest offers.
+    pub(crate) fn only_declines(&self, framework: &ObjectKey) -> bool {
+        self.entries
+            .get(framework)
+            .is_some_and(|demand| demand.history.only_declines())
+    }
+
     /// Returns the size of the framework's next task, or else of its last one.
     pub(crate) fn likely_size(
         &self,

@@ -80,6 +80,8 @@ pub struct SchedulingQueue {
     pub(crate) grown_externals: BTreeSet<ObjectKey>,
     /// The external frameworks whose [`ClassDemand::Choosable`] classes the next round must check.
     pub(crate) unchecked_choosers: BTreeSet<ObjectKey>,
+    /// Those that had such a class at the last check.
+    pub(crate) choosers: BTreeSet<ObjectKey>,
     forming: FormingGroups,
     claimed: usize,
     /// Total resources of all agents, used to compare the requests of bidding tasks.

@@ -47,6 +47,8 @@ pub(crate) struct OfferHistory {
     is_revived: bool,
     /// Whether a pending task of it was killed or deleted. It shows its demand by such tasks.
     has_withdrawn: bool,
+    /// Whether its scheduler has set `choosesAgents`. It shows its demand by pending tasks too.
+    has_chosen: bool,
     /// How many of the tasks in `demand.requested` it has yet to launch.
     pub(super) requested_left: u32,
     /// Whether its last demand was stated, and not inferred.
@@ -105,6 +107,7 @@ impl OfferHistory {
     ) {
         let requested = new.demand.requested.as_ref();
         let requested = requested.map_or(0, |tasks| tasks.count.unwrap_or(u32::MAX));
+        self.has_chosen |= new.demand.chooses_agents;
         let Some(old) = old else {
             self.requested_left = requested;
             return new
@@ -127,6 +130,13 @@ impl OfferHistory {
             self.is_revived |= is_revived;
             self.expiries = 0;
             self.shorten_backoff(now);
+        }
+
+        // The end of such a scheduler turns offers on for a successor, which may have no work. A guess
+        // would evict tasks for nothing, so it takes a revive by a scheduler that wants offers.
+        let is_handover = old.demand.chooses_agents && old.demand.revived == new.demand.revived;
+        if self.has_chosen && (new.demand.chooses_agents || is_handover || new.has_no_scheduler()) {
+            self.is_revived = false;
         }
     }
 
@@ -212,9 +222,15 @@ impl OfferHistory {
         self.last_launch.is_some()
     }
 
+    /// Whether it has launched nothing, and has declined one of its latest offers.
+    pub(super) fn only_declines(&self) -> bool {
+        let mut outcomes = self.last_offers.iter().map(|(.., outcome)| *outcome);
+        !self.has_launched() && outcomes.any(|outcome| outcome == OfferOutcome::Declined)
+    }
+
     /// Whether it may want something that none of its tasks has shown.
     pub(super) fn may_guess(&self) -> bool {
-        self.is_revived || !self.has_launched() && !self.has_withdrawn
+        self.is_revived || !self.has_launched() && !self.has_withdrawn && !self.has_chosen
     }
 
     /// Whether the task that it launched last was revocable.

@@ -9,19 +9,24 @@ use manifests::resources::Resources;
 use super::AllocationRound;
 use super::binding::{BindContext, BindFailure, PlacementCause};
 use crate::model::{CachedFramework, ObjectKey, sum_scalars};
-use crate::queue::{ClassDemand, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::queue::{ClassDemand, SchedulingQueue, TaskClass};
 
 impl AllocationRound<'_> {
     /// Makes the choosable classes wait for capacity that their scheduler could not get by a choice.
     pub(super) fn check_choosable(&mut self) {
         let unchecked = std::mem::take(&mut self.queue.unchecked_choosers);
-        if unchecked.is_empty() {
+        // Another framework's new tasks may compete since the last check, and this round would serve them first.
+        let mut choosers = unchecked.clone();
+        if self.queue.active_frameworks().next().is_some() {
+            choosers.append(&mut self.queue.choosers);
+        }
+        if choosers.is_empty() {
             return;
         }
         let totals = self.queue.startable_totals();
         let totals = Vec::from_iter(totals.map(|(key, total)| (key.clone(), total)));
 
-        for key in &unchecked {
+        for key in &choosers {
             let Some(framework) = self.cache.frameworks.get(key) else {
                 continue;
             };
@@ -31,9 +36,10 @@ impl AllocationRound<'_> {
                 let ClassDemand::Choosable(count) = self.queue.demand(key, class) else {
                     continue;
                 };
-                let first = self.queue.all_units(self.cache, key, class).next();
-                if competes || !first.is_some_and(|unit| self.fits_now(framework, &unit)) {
+                if competes || unchecked.contains(key) && !self.first_fits_now(framework, class) {
                     self.change_demand(key, class, ClassDemand::Units(count));
+                } else {
+                    self.queue.choosers.insert(key.clone());
                 }
             }
         }
@@ -81,8 +87,15 @@ impl AllocationRound<'_> {
             })
     }
 
-    /// Whether the unit would be bound now, if its scheduler chose the right agents.
-    fn fits_now(&mut self, framework: &CachedFramework, unit: &SchedulingUnit) -> bool {
+    /// Whether the class's first unit would be bound now, if its scheduler chose the right agents.
+    fn first_fits_now(&mut self, framework: &CachedFramework, class: &TaskClass) -> bool {
+        let first = self
+            .queue
+            .all_units(self.cache, &framework.key, class)
+            .next();
+        let Some(unit) = &first else {
+            return false;
+        };
         let shares = self.allocator.shares();
         let total = self.allocator.ledger().total();
         let pools = SchedulingQueue::candidate_pools(self.cache, shares, total, framework, unit);

@@ -4,7 +4,7 @@
 
 use std::ops::Bound;
 
-use manifests::resources::{Milli, Ranges, Resources};
+use manifests::resources::{CPUS, Milli, Ranges, Resources};
 
 use super::AllocationRound;
 use crate::allocator::externals::OfferRecipient;
@@ -213,7 +213,7 @@ impl AllocationRound<'_> {
                 }
             }
 
-            if slice {
+            if slice && !self.needs_remainder(to, agent, &amount) {
                 let minimum = minimums
                     .iter()
                     .find(|minimum| amount.contains(minimum))
@@ -232,6 +232,20 @@ impl AllocationRound<'_> {
             }
         }
         false
+    }
+
+    /// Whether the framework gets this small remainder of an agent whole. Its tasks' size is unknown, and it
+    /// has declined. Two such frameworks would otherwise split whatever a task frees, and neither could use its part.
+    fn needs_remainder(
+        &self,
+        to: &OfferRecipient,
+        agent: &CachedAgent,
+        amount: &Resources,
+    ) -> bool {
+        let cpus = amount.get(CPUS);
+        !cpus.is_zero()
+            && 2 * cpus.as_u128() <= agent.allocatable.get(CPUS).as_u128()
+            && self.allocator.demands.only_declines(&to.framework.key)
     }
 
     /// Offers as much of `amount` as is of use, together with the `reserved` parts, whose sum is `base`.

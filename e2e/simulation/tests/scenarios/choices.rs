@@ -288,3 +288,39 @@ fn a_choice_does_not_take_a_fresh_offer_for_which_another_framework_waits() {
         );
     }
 }
+
+#[test]
+fn a_task_that_was_left_to_its_scheduler_keeps_its_turn_when_a_rival_arrives() {
+    check(
+        "pool p
+         pool q
+         framework e pool=p external chooses
+         framework b pool=q
+         agent n1 cpus=2
+         task first framework=b cpus=1
+         pass 100
+         task t framework=e cpus=1
+         pass 1000
+         task second framework=b cpus=1
+         show offers",
+        "e on n1: cpus 1 Open",
+    );
+}
+
+#[test]
+fn nothing_is_evicted_when_a_scheduler_without_work_hands_over() {
+    check(
+        "agent n1 cpus=1
+         pool p guarantees=cpus:1 lend
+         pool q
+         framework e pool=p external chooses
+         framework b pool=q
+         task borrower framework=b cpus=1
+         pass 100
+         run borrower
+         framework e pool=p external
+         pass 5000
+         show status kind=tasks name=borrower fields=eviction",
+        "null",
+    );
+}

@@ -135,6 +135,11 @@ fn promises_hold_beside_an_extreme_tenant() {
 const QUICK_SCHEDULER_SEEDS: u64 = 8;
 
 #[test]
+fn promises_to_schedulers_hold() {
+    check_cases(PromiseCase::of_schedulers, 0..QUICK_SCHEDULER_SEEDS);
+}
+
+#[test]
 #[ignore = "system tier: large input"]
 fn promises_to_schedulers_hold_on_more_seeds() {
     let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());

@@ -98,6 +98,9 @@ impl DemandState {
                 let revived = self.revive();
                 json!({"suppressed": true, "choosesAgents": true, "revived": revived})
             })
+        } else if was_choosing && round.is_finished {
+            // A revive would have tasks preempted for it until it has released its Lease.
+            Some(json!({"suppressed": false, "choosesAgents": null}))
         } else if was_choosing {
             let revived = self.revive();
             Some(json!({"suppressed": false, "choosesAgents": null, "revived": revived}))
