@@ -272,11 +272,13 @@ fn a_choice_does_not_take_a_fresh_offer_for_which_another_framework_waits() {
                 "pool p
                  pool q
                  pool s
-                 agent n1 cpus=2
-                 framework busy pool=s external
-                 accept n1 tasks=a cpus=1 refuse=1
-                 pass 2000
+                 agent n1 cpus=3
                  framework e pool=p external chooses
+                 task a framework=e cpus=2
+                 choose a agent=n1
+                 pass 100
+                 framework holder pool=s external
+                 pass 100
                  framework r pool=q external
                  {rival}
                  pass 100

@@ -40,6 +40,10 @@ pub(super) enum IdleNeighbour {
 }
 
 impl IdleNeighbour {
+    pub(super) const fn is_holder(self) -> bool {
+        matches!(self, Self::Holder { .. } | Self::MesosHolder)
+    }
+
     pub(super) fn draw(rng: &mut ScenarioRng) -> Self {
         let offer_timeout = rng.pick("30s|1h");
         rng.one_of(&[

@@ -17,6 +17,9 @@ const RUN_S: (u64, u64) = (8, 12);
 /// The time over which a pool's usage is averaged.
 const MEASURED_S: u64 = 12;
 
+/// How long the offer of a framework that waited is kept for it.
+const PROTECTED_S: u64 = 30;
+
 /// A pool with one framework of the same name.
 #[derive(Debug)]
 struct CompetingPool {
@@ -63,6 +66,16 @@ pub(super) fn are_reached(cluster: &mut PromiseCluster, rng: &mut ScenarioRng) -
     // By then the tasks have ended that started while a competitor was away.
     world.pass(RUN_S.1)?;
 
+    let measured = measure(&mut world, &pools);
+    if measured.is_ok() || !neighbour.is_holder() {
+        return measured;
+    }
+    // A holder's first offer may be a whole agent, which is not rescinded while it is protected.
+    world.pass(PROTECTED_S - RUN_S.1 - MEASURED_S)?;
+    measure(&mut world, &pools)
+}
+
+fn measure(world: &mut SchedulerWorld<'_>, pools: &[CompetingPool]) -> PromiseResult {
     let mut task_seconds = vec![0; pools.len()];
     for _ in 0..MEASURED_S {
         world.pass(1)?;
@@ -77,6 +90,8 @@ pub(super) fn are_reached(cluster: &mut PromiseCluster, rng: &mut ScenarioRng) -
             "{} has run {mean}/{PARTS} CPUs, and is due {}/{PARTS}",
             pool.name, pool.due
         ));
+        let status = world.cluster.get("frameworks", &pool.name)["status"].to_string();
+        world.cluster.log(&format!("its status is {status}"));
         let has_started = world.starts_of(&pool.name).next().is_some();
         ensure(has_started, || "a pool gets nothing".to_owned())?;
         ensure(mean + PARTS >= pool.due, || {
@@ -116,11 +131,7 @@ fn add_pools(
     }
 
     // A holder is alive, so it has a share too. It may keep that in offers.
-    let is_holder = matches!(
-        neighbour,
-        IdleNeighbour::Holder { .. } | IdleNeighbour::MesosHolder
-    );
-    pools.extend(is_holder.then(|| CompetingPool::new("idle", 1)));
+    pools.extend(neighbour.is_holder().then(|| CompetingPool::new("idle", 1)));
     divide(&mut pools, agents.total_cpus());
     pools.truncate(count);
     Ok(pools)
