@@ -17,7 +17,7 @@ impl AllocationRound<'_> {
         let unchecked = std::mem::take(&mut self.queue.unchecked_choosers);
         // Another framework's new tasks may compete since the last check, and this round would serve them first.
         let mut choosers = unchecked.clone();
-        if self.queue.active_frameworks().next().is_some() {
+        if !unchecked.is_empty() || self.queue.active_frameworks().next().is_some() {
             choosers.append(&mut self.queue.choosers);
         }
         if choosers.is_empty() {
