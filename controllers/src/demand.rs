@@ -284,6 +284,16 @@ impl Demands {
         demand.is_some_and(|demand| demand.history.has_declined((cache, ledger), unit))
     }
 
+    /// Whether an eviction from this agent would be in vain, because the unit's scheduler has not used the last one.
+    #[must_use]
+    pub(crate) fn is_unwanted(&self, agent: &str, unit: &SchedulingUnit, now: UnixMillis) -> bool {
+        let mut unchosen = unit.tasks.iter().filter(|task| task.choice.is_none());
+        unchosen.any(|task| {
+            let demand = self.entries.get(&task.framework);
+            demand.is_some_and(|demand| demand.history.is_unwanted(agent, task, now))
+        })
+    }
+
     /// Records why the owner's first task or placeholder waits.
     pub(crate) fn set_explanation(&mut self, owner: &ObjectKey, explanation: &Explanation) {
         if let Some(demand) = self.entries.get_mut(owner)

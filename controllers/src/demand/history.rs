@@ -1,7 +1,7 @@
 //! `OfferHistory`: what an external framework has launched and declined, and its backoff after it
 //! left capacity unused that was freed for it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use manifests::duration::Span;
 use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
@@ -34,6 +34,9 @@ const BACKOFF_MAX: Span = Span::from_hours(24);
 /// The first pause and backoff if the framework has said that it wants more. They double each time.
 const STATED_PAUSE: Span = Span::from_secs(10);
 
+/// For this long, nothing more is evicted from an agent for the tasks that a scheduler would not start there.
+const UNWANTED_FOR: Span = Span::from_hours(1);
+
 /// What an external framework has done with its offers.
 #[derive(Debug, Default)]
 pub(crate) struct OfferHistory {
@@ -63,6 +66,8 @@ pub(crate) struct OfferHistory {
     wasted: u32,
     wasted_at: Option<UnixMillis>,
     backoff_until: UnixMillis,
+    /// When a scheduler that chooses agents has declined capacity that was freed for it, by agent.
+    unwanted_agents: BTreeMap<ObjectName, UnixMillis>,
     last_offers: VecDeque<(UnixMillis, ObjectName, Resources, OfferOutcome)>,
 }
 
@@ -283,6 +288,11 @@ impl OfferHistory {
             let took = now.saturating_since(offer.created_at);
             self.quickest_accept = Some(self.quickest_accept.map_or(took, |known| known.min(took)));
         }
+        if outcome == OfferOutcome::Declined && offer.was_freed && self.has_chosen {
+            self.unwanted_agents
+                .retain(|_, at| now < *at + UNWANTED_FOR);
+            self.unwanted_agents.insert(offer.target.agent.clone(), now);
+        }
         // The offers of one preemption count once.
         let counts = offer.was_freed && self.wasted_at.is_none_or(|at| at < offer.created_at);
         match outcome {
@@ -401,6 +411,13 @@ impl OfferHistory {
                 [only] => decline.slot.fits(state, unit, only, decline.filter_until),
                 _ => decline.gangs.contains(&unit.class),
             })
+    }
+
+    /// Whether the scheduler has declined capacity that was freed on this agent, while this task existed.
+    pub(super) fn is_unwanted(&self, agent: &str, task: &CachedTask, now: UnixMillis) -> bool {
+        self.unwanted_agents
+            .get(agent)
+            .is_some_and(|at| task.meta.created_at <= *at && now < *at + UNWANTED_FOR)
     }
 
     /// Returns until when no task is preempted for the framework.

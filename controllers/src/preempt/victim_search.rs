@@ -17,6 +17,7 @@ use super::PreemptionContext;
 use super::candidate::{EvictionCost, VictimGroup, VictimSelector};
 use super::victim_policy::{LostByPool, VictimPolicy, add_lost};
 use crate::budgets::DisruptionBudgets;
+use crate::demand::Demands;
 use crate::evict::{EvictionCause, evicted_together, is_surplus};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
@@ -85,6 +86,7 @@ pub(super) struct VictimSearch<'a> {
     cache: &'a ObjectCache,
     ledger: &'a Ledger,
     shares: &'a Shares,
+    demands: &'a Demands,
     now: UnixMillis,
     /// `None` if the search neither evicts tasks nor waits for terminating ones.
     budgets: Option<&'a DisruptionBudgets>,
@@ -147,6 +149,7 @@ impl<'a> VictimSearch<'a> {
             cache: context.cache,
             ledger: context.ledger,
             shares: context.shares,
+            demands: context.demands,
             now: context.now,
             budgets,
             policy,

@@ -266,6 +266,9 @@ impl<'a> VictimSearch<'a> {
         agent: &ObjectName,
         shortage: &Resources,
     ) -> Vec<VictimGroup<'a>> {
+        if self.demands.is_unwanted(agent, self.unit, self.now) {
+            return Vec::new();
+        }
         self.victim_groups(draft, self.cache.tasks_on(agent), shortage, |task| {
             is_on(task, agent)
         })
