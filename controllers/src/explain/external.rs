@@ -4,7 +4,8 @@ use manifests::explain::Explanation;
 use manifests::kinds::Scheduler;
 
 use crate::model::CachedFramework;
-use crate::queue::ClassDemand;
+use crate::object_cache::ObjectCache;
+use crate::queue::{ClassDemand, SchedulingUnit};
 
 /// The explanation has no refusals, because no agent refuses the task.
 pub(super) fn explain_scheduler(
@@ -43,6 +44,18 @@ pub(super) fn explain_scheduler(
     Some(Explanation {
         summary: format!("framework {name} {state}"),
         waits_for: Some(remedy),
+        ..Explanation::default()
+    })
+}
+
+/// Explains a unit whose chosen agent does not exist.
+pub(super) fn explain_choice(cache: &ObjectCache, unit: &SchedulingUnit) -> Option<Explanation> {
+    let choices = unit.tasks.iter().filter_map(|task| task.choice.as_ref());
+    let mut agents = choices.map(|choice| &choice.agent);
+    let missing = agents.find(|agent| cache.agents.get(*agent).is_none())?;
+    Some(Explanation {
+        summary: format!("its scheduler has chosen agent {missing}, which does not exist"),
+        waits_for: Some("that agent to register, or another choice".to_owned()),
         ..Explanation::default()
     })
 }

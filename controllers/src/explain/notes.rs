@@ -215,6 +215,14 @@ fn never_preempts(
         .filter_map(|task| view.cache.tasks.get(&task.key));
     match view.allocator.demands().source(framework) {
         _ if stored.any(|task| task.never_preempts) => "it has `preemptionPolicy: Never`",
+        _ if request
+            .unit
+            .tasks
+            .iter()
+            .any(|task| task.waiting_launch.is_some()) =>
+        {
+            "a Mesos launch only waits for the capacity of its offer"
+        }
         _ if request.unit.is_chosen() => "its scheduler's choice does not have `mayPreempt`",
         Some(DemandSource::Agent) => {
             "the size of its tasks is unknown; declare it in `spec.demand.tasks`"

@@ -162,7 +162,10 @@ pub(super) fn precheck(
         return Precheck::explained(explanation);
     }
     if unit.is_chosen() {
-        return prepare_scan(view, cached, unit);
+        return match super::external::explain_choice(cache, &unit) {
+            Some(explanation) => Precheck::explained(explanation),
+            None => prepare_scan(view, cached, unit),
+        };
     }
     match super::external::explain_scheduler(cached, queue.demand(framework, class)) {
         Some(explanation) => Precheck::explained(explanation),

@@ -326,3 +326,17 @@ fn nothing_is_evicted_when_a_scheduler_without_work_hands_over() {
         "null",
     );
 }
+
+#[test]
+fn why_names_a_chosen_agent_that_does_not_exist() {
+    check(
+        &format!(
+            "{CLUSTER}
+             task t framework=e cpus=1
+             choose t agent=nope
+             pass 3000
+             show why"
+        ),
+        "t: its scheduler has chosen agent nope, which does not exist",
+    );
+}
