@@ -5,7 +5,7 @@
 
 A checkpoint is on the disk of its rank's host, so each rank returns to the agent of its last run.
 """
-from stoa_framework import AgentOffer, Driver, Object, Round, Scheduler
+from stoa_framework import Driver, Object, Round, Scheduler
 
 # Stands for a training program. SIGTERM announces a preemption, and the grace period is the time to save.
 RANK = """
@@ -39,10 +39,6 @@ def gang(training: Object) -> Object:
     return Object.new("TaskGroup", training.name, {"tasks": members}, labels={"training": training.metadata["uid"]})
 
 
-def beside_checkpoint(task: Object, offer: AgentOffer) -> float | None:
-    return 0 if task.status.get("agent", offer.agent) == offer.agent else None
-
-
 class GangTrainer(Scheduler):
     def __init__(self) -> None:
         self.invalid_versions: set[str] = set()
@@ -63,8 +59,11 @@ class GangTrainer(Scheduler):
                 round.delete(group)
 
         for unit in round.pending:
-            if not unit.best_fit(round.offers, beside_checkpoint):
-                round.wait(unit, "waits until each rank fits, beside its checkpoint if it has one")
+            last_agents = {task.name: task.status.get("agent", "") for task in unit.tasks}
+            if all(last_agents.values()):
+                round.choose(unit, last_agents)
+            else:
+                unit.best_fit(round.offers)
 
 
 if __name__ == "__main__":

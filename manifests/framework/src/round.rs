@@ -117,25 +117,37 @@ impl<'a> Round<'a> {
     /// # Errors
     /// The unit cannot start yet, is new, or creates or deletes objects.
     pub fn choose(&self, unit: &TaskUnit, agent: &str) -> Result<(), AcceptRefusal> {
+        self.choose_each(unit, |_| agent.to_owned())
+    }
+
+    /// Like [`Self::choose`], with an agent for each task of a gang.
+    ///
+    /// # Errors
+    /// As for [`Self::choose`].
+    pub fn choose_each(
+        &self,
+        unit: &TaskUnit,
+        agent_of: impl Fn(&Task) -> String,
+    ) -> Result<(), AcceptRefusal> {
         unit.check()?;
-        unit.check_agent(agent)?;
         if unit.needs_offer() {
             return Err(RefusalCause::Invalid
                 .because("a launch that creates or deletes objects needs an offer"));
         }
+        let mut choices = Vec::new();
+        for task in unit.tasks() {
+            let agent = agent_of(task);
+            unit.check_agent(&agent)?;
+            choices.push((task.name_any(), Some(agent)));
+        }
         unit.is_launched.set(true);
-        self.set_choice(unit, Some(agent));
+        self.decisions.choices.borrow_mut().extend(choices);
         Ok(())
     }
 
     /// Withdraws the unit's [choice](TaskUnit::choice), unless it is bound first.
     pub fn withdraw(&self, unit: &TaskUnit) {
-        self.set_choice(unit, None);
-    }
-
-    fn set_choice(&self, unit: &TaskUnit, agent: Option<&str>) {
-        let agent = agent.map(str::to_owned);
-        let choices = unit.tasks().map(|task| (task.name_any(), agent.clone()));
+        let choices = unit.tasks().map(|task| (task.name_any(), None));
         self.decisions.choices.borrow_mut().extend(choices);
     }
 

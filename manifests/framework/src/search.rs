@@ -376,6 +376,9 @@ pub(crate) fn no_offer() -> AcceptRefusal {
 
 #[cfg(test)]
 mod tests {
+    use kube::ResourceExt;
+    use manifests::kinds::Task;
+
     use crate::testing::{RoundBuilder, RoundOutcome};
 
     /// Prefers the agents with the attribute `fast`.
@@ -411,6 +414,16 @@ mod tests {
         assert_eq!(agents(&gang("Spread", &[2, 2, 3])), "a2 a2 a1");
         assert_eq!(agents(&gang("SameAgent", &[1, 1])), "a2 a2");
         assert_eq!(agents(&gang("SameAgent", &[3, 2])), "");
+    }
+
+    #[test]
+    fn each_task_of_a_gang_can_wait_for_its_own_agent() {
+        let builder = gang("Spread", &[9, 9]);
+        let round = builder.build();
+        let agent_of = |task: &Task| format!("of-{}", task.name_any());
+        round.choose_each(&round.pending[0], agent_of).unwrap();
+        let agents = RoundOutcome::of(round).choices.into_values().flatten();
+        assert_eq!(Vec::from_iter(agents), ["of-g-t0", "of-g-t1"]);
     }
 
     #[test]

@@ -99,8 +99,8 @@ def _wanted(round: Round, pending: Sequence[TaskUnit]) -> dict[str, Json | None]
     # A launch lasts only while each round repeats it. `choose` is not repeated.
     tasks = (task for unit in pending for task in unit.tasks)
     wanted: dict[str, Json | None] = {task.name: None for task in tasks if not (_choice(task) or {}).get("mayPreempt")}
-    for unit, agent in round._chosen.items():
-        wanted.update((task.name, {"agent": agent, "mayPreempt": True} if agent else None) for task in unit.tasks)
+    for unit, agents in round._chosen.items():
+        wanted.update((task.name, {"agent": agents[task.name], "mayPreempt": True} if agents else None) for task in unit.tasks)
     for launch in round._launches:
         if launch.fit.is_choice:
             wanted[launch.task.name] = {"agent": launch.offer.agent, "pool": launch.offer._pool}

@@ -56,7 +56,7 @@ class Round:
         self._deleted: list[Object] = []
         self._killed: list[Object] = []
         # The agent of `choose`, or None for `withdraw`.
-        self._chosen: dict[TaskUnit, str | None] = {}
+        self._chosen: dict[TaskUnit, dict[str, str] | None] = {}
         self._costs: dict[str, int] = {}
         self._waits: dict[str, str] = {}
         self._wants_offers = False
@@ -76,16 +76,16 @@ class Round:
             raise KeyError(f"{plural} are not watched: call `watch` before `run`")
         return self._cache[plural]
 
-    def choose(self, unit: TaskUnit, agent: str) -> None:
+    def choose(self, unit: TaskUnit, agent: str | Mapping[str, str]) -> None:
         """Lets a pending unit wait for this agent, even if it is full. The unit preempts there as a built-in one would.
 
-        The choice stays until `withdraw`, or another launch of the unit.
+        For a gang, `agent` may map the name of each task to its agent. The choice stays until `withdraw`, or another launch of the unit.
         """
         if unit._creates_objects:
             raise ValueError(f"{unit.name} creates or deletes objects, so it needs an offer: use `best_fit`")
         if not unit.is_launched:
+            self._chosen[unit] = {task.name: agent if isinstance(agent, str) else agent[task.name] for task in unit.tasks}
             unit.is_launched = True
-            self._chosen[unit] = agent
 
     def withdraw(self, unit: TaskUnit) -> None:
         """Withdraws a unit's choice, of this round or an earlier one. The unit stays pending."""

@@ -126,7 +126,7 @@ class Session:
         self.is_finished = round._is_finished
         self._window.on_round(has_launched=any(unit.is_launched for unit in pending))
 
-        if round._chosen and scores.capacity is None:
+        if round._chosen and response is not None and scores.capacity is None:
             self.warn("`choose` has no effect until the servers are newer than release 0.4.0")
         choices = [] if scores.capacity is None else self._choices.requests(round, pending, now)
         offers = [offer for offer in round._offers if offer.offers]

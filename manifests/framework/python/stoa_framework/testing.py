@@ -95,7 +95,7 @@ class RoundBuilder:
             wants_offers=round._wants_offers,
             is_finished=round._is_finished,
             preemption_costs=round._costs,
-            chosen={task.name: agent for unit, agent in round._chosen.items() for task in unit.tasks},
+            chosen={task.name: agents[task.name] if agents else None for unit, agents in round._chosen.items() for task in unit.tasks},
         )
 
 

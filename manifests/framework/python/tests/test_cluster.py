@@ -214,6 +214,25 @@ class Reservations(ClusterTest):
 
 
 class Trainer(ClusterTest):
+    def test_an_agent_that_a_score_excludes_loses_a_task_at_most_once(self):
+        def schedule(round):
+            for unit in round.pending:
+                unit.best_fit(round.offers, lambda task, offer: 0 if offer.agent == wanted else None)
+
+        cluster = self.cluster(agents=2, cpus=1, policy="Priority", preemption="LowerPriority")
+        cluster.apply(task("low", 1, "stock", priority=1, restartPolicy="OnFailure"), task("middle", 1, "stock", priority=5))
+        cluster.run_until(lambda: len(cluster.running) == 2)
+        wanted = cluster.running["middle"]
+        cluster.start("mine", Scripted(schedule))
+        cluster.apply(task("high", 1, priority=9))
+        evicted = []
+        for _ in range(120):
+            cluster.advance(1)
+            for name in [name for name in cluster.tasks if cluster.tasks[name].state == "Killing"]:
+                evicted.append(name)
+                cluster.exit(name)
+        self.assertEqual((evicted, cluster.running.get("high")), (["low", "middle"], wanted))
+
     def test_a_preempted_gang_has_time_to_save_and_returns_to_its_checkpoints(self):
         cluster = self.cluster(agents=3, cpus=1, policy="Priority", preemption="LowerPriority")
         cluster.start("mine", GangTrainer(), watch=[("v1", "configmaps")])
@@ -237,6 +256,31 @@ class Trainer(ClusterTest):
         cluster.run_until(lambda: cluster.objects("taskgroups")["net"].status["phase"] == "Finished", timeout=5)
         cluster.delete(cluster.objects("configmaps")["net"])
         cluster.run_until(lambda: not ranks.keys() & cluster.tasks.keys(), timeout=5)
+
+    def test_a_preempted_gang_resumes_although_others_wait_for_its_agents(self):
+        cluster = self.cluster(agents=6, cpus=1, policy="Priority", preemption="LowerPriority")
+        cluster.start("mine", GangTrainer(), watch=[("v1", "configmaps")])
+        cluster.apply(config("net", ranks="2", steps="9", checkpoints="/c"))
+        cluster.run_until(lambda: len(cluster.running) == 2)
+        ranks = dict(cluster.running)
+        cluster.apply(*(task(f"busy{n}", 1, "stock", priority=10) for n in range(4)))
+        cluster.run_until(lambda: len(cluster.running) == 6)
+
+        cluster.apply(task("urgent", 1, "stock", priority=10))
+        cluster.advance(20)
+        for name in ranks:
+            cluster.exit(name)
+        cluster.run_until(lambda: "urgent" in cluster.running)
+        cluster.exit("busy0")
+        cluster.exit("busy1")
+        cluster.apply(*(task(f"low{n}", 1, "stock", priority=-5) for n in range(2)))
+        cluster.advance(120)
+        self.assertEqual([cluster.tasks[f"low{n}"].state for n in range(2)], ["Running", "Running"])
+        cluster.exit("urgent")
+        cluster.advance(60)
+        for name in [name for name in cluster.tasks if cluster.tasks[name].state == "Killing"]:
+            cluster.exit(name)
+        cluster.run_until(lambda: ranks.items() <= cluster.running.items(), timeout=60)
 
 
 class Validation(ClusterTest):
