@@ -16,6 +16,9 @@ use crate::placement::{
 use crate::select::TaskSelector;
 use crate::time::UnixMillis;
 
+/// The penalty of an offer that was freed for other tasks. They would have to preempt again.
+const FREED_FOR_OTHERS_WEIGHT: i64 = 1_000;
+
 /// The state of one response.
 pub(super) struct ClassScorer<'a> {
     core: &'a ControllerCore,
@@ -77,6 +80,9 @@ impl<'a> ClassScorer<'a> {
             let mut request = class.request(core, &member, &launch.pool, HoldBypass::NONE);
             request.offered = Some(&launch.capacity);
             let mut score = self.score(class, agent, &request);
+            if self.is_freed_for_others(launch, class) {
+                score.cost += penalty_cost(FREED_FOR_OTHERS_WEIGHT);
+            }
             match self.check(class, (agent, account), &request) {
                 Ok(cost) => score.cost += cost,
                 Err(found) => {
@@ -87,6 +93,15 @@ impl<'a> ClassScorer<'a> {
             by_agent.insert(agent.name.to_string(), score);
         }
         by_agent
+    }
+
+    fn is_freed_for_others(&self, launch: &CheckedLaunch, class: &ScoreClass<'_>) -> bool {
+        let index = self.core.allocator.offers();
+        let keys = launch.capacity.offers.iter();
+        let offers = keys.filter_map(|key| index.get(key));
+        let freed = offers.filter(|offer| offer.was_freed);
+        let awaiting = Vec::from_iter(freed.flat_map(|offer| &offer.fitting));
+        !awaiting.is_empty() && !awaiting.contains(&&class.unit.class)
     }
 
     /// Checks that the task fits. Returns what that adds to its cost.
