@@ -97,3 +97,4 @@ pub use service::{
     ApiLimits, AuditOptions, ConsoleOptions, Handle, Options, ServerBootstrap, ServerLeadership,
     ServerRunError, ServerStartError, Service, default_pod_network,
 };
+pub use store::KeyChange;

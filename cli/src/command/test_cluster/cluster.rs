@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use apiserver::{MemoryApiServer, MemoryReconcilers};
+use apiserver::{KeyChange, MemoryApiServer, MemoryReconcilers};
 use client::FailureStatus;
 use controllers::core::{ControllerCore, CoreSettings, ScoreScope};
 use controllers::effect::{BatchResponse, Effect, WriteRejection};
@@ -17,7 +17,6 @@ use objects::user::{AGENTS, MASTERS, User};
 use objects::{keys, object};
 use serde::Serialize;
 use serde_json::{Value, json};
-use store::KeyChange;
 
 use super::agents::{AgentReport, VirtualAgents};
 
