@@ -9,9 +9,9 @@
 //! does so for a reservation.
 
 mod coverage;
+mod for_preemption;
 mod guess;
 mod history;
-mod idle_offers;
 mod infer;
 mod pending;
 mod placeholders;
@@ -177,11 +177,6 @@ impl Demands {
         }
     }
 
-    /// Returns the frameworks whose placeholders are outdated.
-    pub(crate) fn outdated(&self) -> &BTreeSet<ObjectKey> {
-        &self.outdated
-    }
-
     /// Returns the history of an external framework, to record something in it.
     pub(crate) fn history(&mut self, framework: &ObjectKey) -> Option<&mut OfferHistory> {
         self.invalidate(framework);
@@ -282,16 +277,6 @@ impl Demands {
             .first()
             .and_then(|task| self.entries.get(&task.framework));
         demand.is_some_and(|demand| demand.history.has_declined((cache, ledger), unit))
-    }
-
-    /// Whether an eviction from this agent would be in vain, because the unit's scheduler has not used the last one.
-    #[must_use]
-    pub(crate) fn is_unwanted(&self, agent: &str, unit: &SchedulingUnit, now: UnixMillis) -> bool {
-        let mut unchosen = unit.tasks.iter().filter(|task| task.choice.is_none());
-        unchosen.any(|task| {
-            let demand = self.entries.get(&task.framework);
-            demand.is_some_and(|demand| demand.history.is_unwanted(agent, task, now))
-        })
     }
 
     /// Records why the owner's first task or placeholder waits.

@@ -8,6 +8,7 @@
 
 mod backoff;
 mod candidate;
+mod external_demands;
 mod messages;
 mod nomination;
 mod offer_victims;
@@ -23,12 +24,12 @@ use std::collections::BTreeMap;
 use manifests::duration::Span;
 use manifests::kinds::recovery::HoldScope;
 
+pub(crate) use external_demands::ExternalDemands;
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
 
 use crate::budgets::DisruptionBudgets;
 use crate::count_limits::blocking_quota;
-use crate::demand::Demands;
 use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
@@ -113,7 +114,7 @@ pub(crate) struct PreemptionContext<'a> {
     pub starvation: &'a StarvationHolds,
     pub offers: &'a OfferIndex,
     pub queue: &'a SchedulingQueue,
-    pub demands: &'a Demands,
+    pub demands: &'a dyn ExternalDemands,
     pub now: UnixMillis,
 }
 
@@ -225,7 +226,7 @@ impl Preemptor {
             .chain(earlier)
             .filter_map(|key| cache.queued_framework(key))
         {
-            if context.demands.outdated().contains(&framework.key) {
+            if context.demands.is_outdated(&framework.key) {
                 self.wake_at(self.next_pass);
             } else if is_served(framework)
                 && !self.preempt_for_framework(context, &mut pass, framework)

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | of a framework that is served later | the unit is not an external framework's, or is within a guarantee |
 //! | of any other framework | the unit would otherwise evict a task; or the offer is unused, and the unit's size is known or capacity is held for it |
-//! | of a framework that is not deciding (`demand/idle_offers.rs`) | the unit's framework has had no offer since it asked |
+//! | of a framework that is not deciding (`demand/for_preemption.rs`) | the unit's framework has had no offer since it asked |
 //! | of the unit's own framework | no pending task counts on it; for a placeholder, if it is too small, and is unused or capacity is held for the unit. It is merged into a larger one |
 //!
 //! An offer to a framework that waited may be protected: it counts as a task that is about to

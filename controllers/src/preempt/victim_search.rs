@@ -13,11 +13,10 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
 use self::stated_costs::VictimExchange;
-use super::PreemptionContext;
 use super::candidate::{EvictionCost, VictimGroup, VictimSelector};
 use super::victim_policy::{LostByPool, VictimPolicy, add_lost};
+use super::{ExternalDemands, PreemptionContext};
 use crate::budgets::DisruptionBudgets;
-use crate::demand::Demands;
 use crate::evict::{EvictionCause, evicted_together, is_surplus};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
@@ -86,7 +85,7 @@ pub(super) struct VictimSearch<'a> {
     cache: &'a ObjectCache,
     ledger: &'a Ledger,
     shares: &'a Shares,
-    demands: &'a Demands,
+    demands: &'a dyn ExternalDemands,
     now: UnixMillis,
     /// `None` if the search neither evicts tasks nor waits for terminating ones.
     budgets: Option<&'a DisruptionBudgets>,

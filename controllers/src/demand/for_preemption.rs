@@ -1,9 +1,9 @@
-//! Tells a scheduler that is deciding from one that only holds its offers. A framework that has had no offer
-//! may take an *idle* one, whatever `offerTimeout` its holder has set (`preempt/offer_victims.rs`).
+//! Tells preemption what external frameworks have done with their offers.
 //!
-//! Silence proves nothing, so a scheduler gets more time only if something shows that it will respond:
-//! tasks were evicted for the offer, its pending tasks fit the offer and it is alive, or it has never
-//! launched a task much sooner.
+//! A framework that has had no offer may take an *idle* one, whatever `offerTimeout` its holder has set
+//! (`preempt/offer_victims.rs`). Silence proves nothing, so a scheduler gets more time only if something shows
+//! that it will respond: tasks were evicted for the offer, its pending tasks fit the offer and it is alive, or
+//! it has never launched a task much sooner.
 
 use manifests::duration::Span;
 use manifests::kinds::DemandSource;
@@ -12,16 +12,28 @@ use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 use super::{Demands, OwnerDemand};
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
+use crate::preempt::ExternalDemands;
+use crate::queue::SchedulingUnit;
 use crate::time::UnixMillis;
 use crate::tracked_offers::{OfferIndex, PROTECTED_FOR, TrackedOffer};
 
 /// Every scheduler gets this long. The rest of 5 s is for rescinding the offer and making the next.
 const IDLE_AFTER: Span = Span::from_ms(4_500);
 
-impl Demands {
-    /// Whether the framework has had no offer since it asked for some. One that was only its share of an
-    /// agent, and that it has declined, may have been too small, and does not count.
-    pub(crate) fn awaits_first_offer(&self, offers: &OfferIndex, framework: &ObjectKey) -> bool {
+impl ExternalDemands for Demands {
+    fn is_outdated(&self, framework: &ObjectKey) -> bool {
+        self.outdated.contains(framework)
+    }
+
+    fn is_unwanted(&self, agent: &str, unit: &SchedulingUnit, now: UnixMillis) -> bool {
+        let mut unchosen = unit.tasks.iter().filter(|task| task.choice.is_none());
+        unchosen.any(|task| {
+            let demand = self.entries.get(&task.framework);
+            demand.is_some_and(|demand| demand.history.is_unwanted(agent, task, now))
+        })
+    }
+
+    fn awaits_first_offer(&self, offers: &OfferIndex, framework: &ObjectKey) -> bool {
         let is_new = |demand: &OwnerDemand| {
             demand.history.offer_count <= u32::from(demand.source == Some(DemandSource::Agent))
         };
@@ -32,14 +44,12 @@ impl Demands {
                 .any(TrackedOffer::may_be_accepted)
     }
 
-    /// Whether the framework has had any offer since it asked for some.
-    pub(crate) fn was_offered(&self, framework: &ObjectKey) -> bool {
+    fn was_offered(&self, framework: &ObjectKey) -> bool {
         let demand = self.entries.get(framework);
         demand.is_some_and(|demand| demand.history.offer_count > 0)
     }
 
-    /// Returns from when the offer is idle.
-    pub(crate) fn idle_at(&self, cache: &ObjectCache, offer: &TrackedOffer) -> UnixMillis {
+    fn idle_at(&self, cache: &ObjectCache, offer: &TrackedOffer) -> UnixMillis {
         let holder = &offer.target.framework;
         let demand = self.entries.get(holder);
         let quickest = demand.and_then(|demand| demand.history.quickest_accept);
