@@ -229,6 +229,10 @@ fn submit_queue(
     rng: &mut ScenarioRng,
     has_sizes: bool,
 ) -> PromiseResult {
+    // A gang's tasks are created a step after its group. Whichever scheduler acted in between would see another queue.
+    if has_sizes {
+        set_cordons(world, true)?;
+    }
     for n in 0..rng.between(3, 4) {
         let (members, cpus) = if has_sizes {
             rng.one_of(&[(1, 1), (1, 1), (1, 2), (2, 1)])
@@ -244,5 +248,16 @@ fn submit_queue(
         });
         world.submit(FRAMEWORK, &format!("t{n}"), members, spec)?;
     }
+    if has_sizes {
+        world.pass(0)?;
+        set_cordons(world, false)?;
+    }
     Ok(())
+}
+
+fn set_cordons(world: &mut SchedulerWorld<'_>, is_cordoned: bool) -> PromiseResult {
+    let patch = json!({ "spec": { "unschedulable": is_cordoned } });
+    let agents = Vec::from_iter(world.cluster.agents.keys().cloned());
+    let mut agents = agents.iter();
+    agents.try_for_each(|agent| world.cluster.patch("agents", agent, &patch))
 }
