@@ -108,6 +108,7 @@ impl ControllerCore {
             if let Some(capacity) = &mut capacity {
                 capacity.score(&mut scorer, class, &mut by_agent);
             }
+            scorer.avoid_freed_for_others(&offers, class, &mut by_agent);
             by_agent
         });
         let mut scores = PlacementScores {

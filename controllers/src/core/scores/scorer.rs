@@ -80,9 +80,6 @@ impl<'a> ClassScorer<'a> {
             let mut request = class.request(core, &member, &launch.pool, HoldBypass::NONE);
             request.offered = Some(&launch.capacity);
             let mut score = self.score(class, agent, &request);
-            if self.is_freed_for_others(launch, class) {
-                score.cost += penalty_cost(FREED_FOR_OTHERS_WEIGHT);
-            }
             match self.check(class, (agent, account), &request) {
                 Ok(cost) => score.cost += cost,
                 Err(found) => {
@@ -95,13 +92,29 @@ impl<'a> ClassScorer<'a> {
         by_agent
     }
 
-    fn is_freed_for_others(&self, launch: &CheckedLaunch, class: &ScoreClass<'_>) -> bool {
+    /// Makes the agents the class's last choice whose offers were freed for other tasks.
+    pub(super) fn avoid_freed_for_others(
+        &self,
+        offers: &[CheckedLaunch],
+        class: &ScoreClass<'_>,
+        by_agent: &mut BTreeMap<String, AgentScore>,
+    ) {
         let index = self.core.allocator.offers();
-        let keys = launch.capacity.offers.iter();
-        let offers = keys.filter_map(|key| index.get(key));
-        let freed = offers.filter(|offer| offer.was_freed);
-        let awaiting = Vec::from_iter(freed.flat_map(|offer| &offer.fitting));
-        !awaiting.is_empty() && !awaiting.contains(&&class.unit.class)
+        for launch in offers {
+            let own = launch
+                .capacity
+                .offers
+                .iter()
+                .filter_map(|key| index.get(key));
+            let freed = own.filter(|offer| offer.was_freed);
+            let awaiting = Vec::from_iter(freed.flat_map(|offer| &offer.fitting));
+            if !awaiting.is_empty()
+                && !awaiting.contains(&&class.unit.class)
+                && let Some(score) = by_agent.get_mut(&*launch.agent.name)
+            {
+                score.cost += penalty_cost(FREED_FOR_OTHERS_WEIGHT);
+            }
+        }
     }
 
     /// Checks that the task fits. Returns what that adds to its cost.
