@@ -33,7 +33,7 @@ use crate::count_limits::blocking_quota;
 use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, is_within};
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
@@ -369,7 +369,13 @@ impl Preemptor {
         let mut failure = NoVictims::NotEnabled;
         for pool in pools.iter().filter_map(|pool| cache.pools.get(pool)) {
             let count = unit.running_count();
-            if count > 0 && context.shares.exceeded_cap(&pool.name, count).is_some() {
+            let more = |level: &str| count + self.starting_in(context, &framework.key, level);
+            if count > 0
+                && context
+                    .shares
+                    .exceeded_cap_after(&pool.name, more)
+                    .is_some()
+            {
                 continue;
             }
             let mut search = UnitSearch {
@@ -390,6 +396,30 @@ impl Preemptor {
             }
         }
         SearchResult::Failed(failure)
+    }
+
+    /// Returns how many tasks are about to start in the pool, because others were evicted for them. They count
+    /// against its cap. For an external framework, an offer stands for them once the victims are gone.
+    fn starting_in(
+        &self,
+        context: &PreemptionContext<'_>,
+        framework: &ObjectKey,
+        pool: &str,
+    ) -> usize {
+        let targets = self
+            .nominations
+            .values()
+            .map(|nomination| &nomination.target);
+        let nominated = targets
+            .filter(|target| !target.only_offers && is_within(&target.pool, pool))
+            .map(|target| target.unit.running_count());
+        let offered = context
+            .offers
+            .for_framework(framework)
+            .filter(|offer| offer.was_freed && offer.may_be_accepted())
+            .filter(|offer| is_within(&offer.pool, pool))
+            .map(|offer| offer.fitting.len());
+        nominated.chain(offered).sum()
     }
 
     /// Rescinds the offers, evicts the victims, each group in one write, and holds their capacity.

@@ -139,6 +139,12 @@ fn promises_to_schedulers_hold() {
     check_cases(PromiseCase::of_schedulers, 0..QUICK_SCHEDULER_SEEDS);
 }
 
+/// A gang beside an offer that was freed for another task, and two preemptors below a cap of one.
+#[test]
+fn no_more_is_evicted_than_starts() {
+    check_cases(PromiseCase::of_schedulers, [474, 1_322, 1_686].into_iter());
+}
+
 #[test]
 #[ignore = "system tier: large input"]
 fn promises_to_schedulers_hold_on_more_seeds() {
