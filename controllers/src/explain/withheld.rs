@@ -4,8 +4,10 @@
 use manifests::condition::{self, Condition};
 
 use super::notes;
+use crate::allocator::ExternalFrameworks;
+use crate::ledger::Ledger;
 use crate::model::CachedFramework;
-use crate::reconcile::ReconcileContext;
+use crate::object_cache::ObjectCache;
 use crate::time::UnixMillis;
 use crate::txn;
 
@@ -15,11 +17,12 @@ const AGENTS_WITHHELD: &str = "AgentsWithheld";
 /// Sets the condition, or removes it if no agent is withheld. Returns whether that is a change.
 pub(crate) fn update_withheld_condition(
     conditions: &mut Vec<Condition>,
-    cluster: &ReconcileContext<'_>,
+    state: (&ObjectCache, &Ledger),
+    externals: &ExternalFrameworks,
     framework: &CachedFramework,
     now: UnixMillis,
 ) -> bool {
-    let Some(message) = describe_withheld(cluster, framework, now) else {
+    let Some(message) = describe_withheld(state, externals, framework, now) else {
         let before = conditions.len();
         conditions.retain(|condition| condition.kind != AGENTS_WITHHELD);
         return conditions.len() < before;
@@ -35,12 +38,12 @@ pub(crate) fn update_withheld_condition(
 }
 
 fn describe_withheld(
-    cluster: &ReconcileContext<'_>,
+    state: (&ObjectCache, &Ledger),
+    externals: &ExternalFrameworks,
     framework: &CachedFramework,
     now: UnixMillis,
 ) -> Option<String> {
-    let state = (cluster.cache, &*cluster.ledger);
-    let (agents, until) = cluster.externals.withheld_agents(state, framework, now)?;
+    let (agents, until) = externals.withheld_agents(state, framework, now)?;
     let (first, obstacle) = agents.first()?;
     let names = notes::list(agents.iter().map(|(name, _)| name.to_string()).collect());
     Some(format!(

@@ -275,7 +275,14 @@ impl CountsReconciler {
         });
         if let Some(offered) = offered.flatten() {
             changed |= condition::set(&mut conditions, offered);
-            changed |= update_withheld_condition(&mut conditions, cluster, framework, now);
+            let state = (cluster.cache, &*cluster.ledger);
+            changed |= update_withheld_condition(
+                &mut conditions,
+                state,
+                cluster.externals,
+                framework,
+                now,
+            );
         }
         let since = self
             .task_counts
