@@ -387,7 +387,7 @@ async fn check_tasks(cluster: &TestCluster) -> TestResult<()> {
     )
     .await?;
     why("volume/data", "does not have 2Gi of free disk").await?;
-    why("task/write", "does not have the volume data").await?;
+    why("task/write", "its volume data needs 2Gi of disk").await?;
     apply(
         "Volume",
         "data",
