@@ -78,7 +78,7 @@ pub(crate) fn accept(
         found.push(task);
     }
     let mesos = MesosLaunches::select(staged, context, &launch, &acceptance, &found);
-    let converted = conversion::apply(staged, write, &offer, &additional, &acceptance)
+    let converted = conversion::apply(staged, write, &offer, &additional, &acceptance, &found)
         .map_err(|cause| bind_failure(write, bind::BindError::Invalid(vec![cause])))?;
     conversion::record_operations(staged, write, acceptor, &acceptance.operations);
     let accepted = AcceptedOffers {

@@ -42,6 +42,7 @@ pub(super) fn apply(
     offer: &StoredOffer,
     additional: &[StoredOffer],
     acceptance: &Acceptance,
+    tasks: &[Value],
 ) -> Result<ConvertedResources, StatusCause> {
     let mut converted = ConvertedResources::default();
     let mut claims = acceptance
@@ -70,7 +71,7 @@ pub(super) fn apply(
     offered.reservable = sum(&offered.reservable, &converted.freed);
     for (n, conversion) in acceptance.conversions.iter().enumerate() {
         let generation = match conversion.kind.as_str() {
-            "Reservation" => offered.bind_reservation(&conversion.name, &acceptance.tasks),
+            "Reservation" => offered.bind_reservation(&conversion.name, &acceptance.tasks, tasks),
             "Volume" => offered.allocate_volume(&conversion.name, &mut converted.taken),
             _ => None,
         };
@@ -183,7 +184,13 @@ impl<'a> OfferedObjects<'a> {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
-    fn bind_reservation(&mut self, name: &str, tasks: &[AcceptedTask]) -> Option<i64> {
+    /// `tasks` has the object of each `accepted` task. A new task's name is only there by now.
+    fn bind_reservation(
+        &mut self,
+        name: &str,
+        accepted: &[AcceptedTask],
+        tasks: &[Value],
+    ) -> Option<i64> {
         let (before, after) = self.written::<Reservation>("reservations", name)?;
         let Reservation { metadata, spec, .. } = after?;
         let agents = [self.agent.clone()];
@@ -206,12 +213,11 @@ impl<'a> OfferedObjects<'a> {
 
         // The allocator has not seen this reservation yet, so it cannot keep other tasks out.
         let source = format!("{}/{name}", self.namespace);
-        let is_barred = |task: &AcceptedTask| {
-            let new_name = task.metadata.as_ref().and_then(|new| new.name.as_ref());
-            task.reserved.contains_key(&source)
-                && task.name.as_ref().or(new_name) != spec.task.as_ref()
+        let is_barred = |(accepted, task): (&AcceptedTask, &Value)| {
+            accepted.reserved.contains_key(&source)
+                && task["metadata"]["name"].as_str() != spec.task.as_deref()
         };
-        if spec.task.is_none() || spec.lend || !tasks.iter().any(is_barred) {
+        if spec.task.is_none() || spec.lend || !accepted.iter().zip(tasks).any(is_barred) {
             self.sources.insert(source);
         }
         let status = json!({"phase": "Bound", "bound": 1, "agents": agents});
