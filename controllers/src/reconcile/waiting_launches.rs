@@ -98,7 +98,7 @@ impl WaitingLaunchReconciler {
                 continue;
             };
             let since = before.get(&task.key).copied();
-            let (patience, message) = match obstacle(cache, task, launch) {
+            let (timeout, message) = match obstacle(cache, task, launch) {
                 Some(message) => (CHECK_INTERVAL, message),
                 None if starts.is_stuck(cluster, task, launch, since.is_some(), now) => {
                     let agent = &launch.agent;
@@ -111,7 +111,7 @@ impl WaitingLaunchReconciler {
             };
             let since = since.unwrap_or(now);
             self.stuck_since.insert(task.key.clone(), since);
-            let deadline = cache.recovery.deadline(HoldScope::Cluster, since, patience);
+            let deadline = cache.recovery.deadline(HoldScope::Cluster, since, timeout);
             if deadline.is_some_and(|at| at <= now)
                 && cluster.pending_bindings.get(&task.key).is_none()
             {

@@ -233,7 +233,7 @@ impl LaunchChanges {
     }
 }
 
-/// Gives the reservation to the unit's first task, unless the scheduler has given it to one for good. A spec
+/// Gives the reservation to the unit's first task, unless the scheduler has given it to one permanently. A spec
 /// that lends may be a copy of an earlier launch's.
 ///
 /// Schedulers of release 0.4.0 may run further tasks in such a reservation, or replace the task by one of
