@@ -156,8 +156,8 @@ impl AllocatorSnapshot {
         }
     }
 
-    /// Returns the kinds that a snapshot holds. Offers and Leases belong to external schedulers,
-    /// which are not simulated, and Services do not affect shares. No agents are added or removed,
+    /// Returns the kinds that a snapshot holds. Offers, Leases and ResourceQuotas matter only to external
+    /// schedulers, which are not simulated, and Services do not affect shares. No agents are added or removed,
     /// and no volumes provisioned.
     pub fn resource_types() -> impl Iterator<Item = &'static ResourceType> {
         let all = RESOURCE_TYPES.iter().map(|one| &**one);
@@ -166,6 +166,7 @@ impl AllocatorSnapshot {
                 one.kind.as_str(),
                 "Offer"
                     | "Lease"
+                    | "ResourceQuota"
                     | "Service"
                     | "AgentGroup"
                     | "DaemonSet"
