@@ -23,9 +23,13 @@ pub(super) fn object_path(cluster: &ClusterConnection, work: &WorkRef) -> String
 
 /// Reads `KIND/NAME`, or the only Task, TaskGroup or Job that is called `NAME`.
 pub(super) async fn find(cluster: &ClusterConnection, text: &str) -> CliResult<(WorkRef, Value)> {
+    // `get -o name` prints the kind with its group.
+    let short = text
+        .replacen(".stoa.dev/", "/", 1)
+        .replacen(".batch/", "/", 1);
     let mut found = Vec::new();
     for kind in [WorkKind::Task, WorkKind::TaskGroup, WorkKind::Job] {
-        let work = WorkRef::parse(text, kind);
+        let work = WorkRef::parse(&short, kind);
         let work = work.map_err(|problem| CliError::usage(format!("{text:?}: {problem}")))?;
         if work.kind == kind
             && let Some(object) = cluster.find(&object_path(cluster, &work)).await?
