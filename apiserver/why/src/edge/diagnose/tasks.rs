@@ -112,21 +112,12 @@ impl Diagnosis<'_> {
             return Ok([summary, explain::further_dependencies(&unmet)].concat());
         }
 
-        let phase = group
-            .status
-            .as_ref()
-            .and_then(|s| s.phase.as_deref())
-            .unwrap_or("Pending");
-        let mut findings = vec![finding!(
-            State,
-            "{subject} is {phase}",
-            subject = ObjectName::new("taskgroup", name),
-            phase
-        )];
+        let mut findings = Vec::new();
         findings.extend(explain::false_conditions(&serde_json::json!(group)));
 
         // The explanation of the previous member, if that is pending.
         let mut explained = None;
+        let mut pending_count = 0;
         for member in &group.spec.tasks {
             let member = format!("{name}-{}", member.name);
             let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", &member);
@@ -138,6 +129,7 @@ impl Diagnosis<'_> {
                 )],
                 Some(task) if is_owned_by(&task.metadata, &group.metadata) => {
                     let is_pending = explain::state(&task) == TaskState::Pending;
+                    pending_count += usize::from(is_pending);
                     let waiting = task
                         .status
                         .as_ref()
@@ -162,6 +154,21 @@ impl Diagnosis<'_> {
                 )],
             });
         }
+
+        let status = group.status.as_ref();
+        let phase = match status.and_then(|status| status.phase.as_deref()) {
+            // The phase stays while an evicted gang waits.
+            Some("Running") if pending_count == group.spec.tasks.len() => "waiting to start again",
+            Some(phase) => phase,
+            None => "Pending",
+        };
+        let summary = finding!(
+            State,
+            "{subject} is {phase}",
+            subject = ObjectName::new("taskgroup", name),
+            phase
+        );
+        findings.insert(0, summary);
         Ok(findings)
     }
 }
