@@ -59,7 +59,9 @@ pub(super) fn are_reached(cluster: &mut PromiseCluster, rng: &mut ScenarioRng) -
     for pool in &pools {
         let kind = rng.one_of(&SchedulerKind::ALL);
         world.add_framework(&pool.name, &pool.name, kind, rng)?;
-        world.keep(&pool.name, pool.due.div_ceil(PARTS) + 2, agents.task(1));
+        // A backlog must remain when all of a pool's tasks end at once.
+        let tasks = 2 * pool.due.div_ceil(PARTS) + 1;
+        world.keep(&pool.name, tasks, agents.task(1));
     }
     world.pass(2)?;
     world.disturb(&pools[0].name, rng)?;
