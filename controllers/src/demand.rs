@@ -39,7 +39,7 @@ use crate::model::{CachedFramework, CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::queue::SchedulingUnit;
 use crate::time::UnixMillis;
-use crate::tracked_offers::TrackedOffer;
+use crate::tracked_offers::{OfferIndex, TrackedOffer};
 
 /// Minimum interval between passes over all demands.
 const PASS_INTERVAL: Span = Span::from_ms(250);
@@ -208,6 +208,16 @@ impl Demands {
             .is_some_and(|demand| demand.history.only_declines())
     }
 
+    /// Whether some framework waits without an offer, and has neither launched a task nor responded to an offer.
+    pub(crate) fn has_newcomer(&self, offers: &OfferIndex) -> bool {
+        self.entries.iter().any(|(owner, demand)| {
+            demand.source.is_some_and(is_guess)
+                && !demand.placeholders.is_empty()
+                && demand.history.is_untried()
+                && offers.for_framework(owner).next().is_none()
+        })
+    }
+
     /// Returns the size of the framework's next task, or else of its last one.
     pub(crate) fn likely_size(
         &self,
@@ -277,6 +287,18 @@ impl Demands {
             .first()
             .and_then(|task| self.entries.get(&task.framework));
         demand.is_some_and(|demand| demand.history.has_declined((cache, ledger), unit))
+    }
+
+    /// Whether the framework has lately declined an offer of the agent.
+    #[must_use]
+    pub(crate) fn has_declined_agent(
+        &self,
+        framework: &ObjectKey,
+        agent: &str,
+        now: UnixMillis,
+    ) -> bool {
+        let demand = self.entries.get(framework);
+        demand.is_some_and(|demand| demand.history.has_declined_agent(agent, now))
     }
 
     /// Records why the owner's first task or placeholder waits.

@@ -7,6 +7,7 @@ mod claims;
 mod colocated;
 mod hold_bypass;
 mod host_ports;
+mod missing;
 mod obstacle;
 mod offered;
 mod packing;
@@ -26,6 +27,7 @@ use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resource
 pub(crate) use choose::{ScoredAgent, agent_cost, choose, choose_without_offers, penalty_cost};
 pub(crate) use colocated::ColocatedRequest;
 pub(crate) use hold_bypass::HoldBypass;
+pub(crate) use missing::{missing_object, without_missing_objects};
 pub use obstacle::PlacementObstacle;
 pub(crate) use offered::OfferedCapacity;
 pub(crate) use packing::{PackingResult, PackingSlot, pack, pack_anywhere};

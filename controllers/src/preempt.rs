@@ -4,7 +4,7 @@
 //! Victims are chosen only if evicting them lets a scheduling unit (a task or a gang) fit, on the
 //! agents and under its pool's limits. Their capacity is then nominated: it is held for the unit
 //! until the unit is placed. If a nomination fails, only the victims' runs are lost. Nominations
-//! are not persisted, so a new leader searches again.
+//! are not persisted: a new leader searches again, and counts on the victims that are still stopping.
 
 mod backoff;
 mod candidate;

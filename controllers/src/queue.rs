@@ -64,6 +64,13 @@ pub enum TaskClass {
     Chosen(TaskClassId, Arc<CachedChoice>),
 }
 
+impl TaskClass {
+    /// Whether the allocator binds the class's tasks to an agent that their scheduler has chosen.
+    fn is_chosen(&self) -> bool {
+        matches!(self, Self::Chosen(_, choice) if !choice.as_offer)
+    }
+}
+
 /// What tasks of one class have in common: a number for their request, and their priority if it
 /// determines what they may preempt.
 pub(crate) type TaskClassId = (u64, i32);

@@ -5,7 +5,7 @@
 //! | that fits nowhere else | it is unused or its framework is served later, and nothing suggests that it will be accepted |
 //! | that would go to a more loaded agent | capacity is not scarce, and nothing suggests that it will be accepted |
 //! | that would lose a preference | capacity is not scarce |
-//! | whose scheduler has chosen the agent | capacity is not scarce, and would not be if it were shared with a waiting task |
+//! | whose scheduler has chosen the agent | capacity is not scarce, and would not be if it were shared with a task that waits, or that the offer is likely to start |
 //!
 //! The preemptor handles the remaining cases (`preempt/offer_victims.rs`).
 
@@ -74,11 +74,11 @@ impl<'a> Displacer<'a> {
         })
     }
 
-    /// Whether a chosen task takes offers that have a cost. Unlike a built-in one, it may fit nowhere else. It
-    /// would then overtake the frameworks that wait for those offers to end, unless there is plenty for both.
-    pub(crate) fn yields_to_choice(&self) -> bool {
+    /// Returns the highest cost of the offers that a chosen task takes. Unlike a built-in one, it may fit nowhere
+    /// else. It would then overtake the frameworks that want those resources, unless there is plenty for both.
+    pub(crate) fn max_cost_for_choice(&self) -> DisplacementCost {
         if self.is_scarce() {
-            return false;
+            return DisplacementCost::Nothing;
         }
         let ledger = self.allocator.ledger();
         let idle = sum_scalars([ledger.free(), ledger.offered()]);
@@ -88,12 +88,20 @@ impl<'a> Displacer<'a> {
             idle.contains(theirs) && !idle.contains(&both.saturating_add(&both))
         };
         let others = self.queue.frameworks().filter(|key| *key != self.framework);
-        !others.take(WAITING_MAX).any(|key| {
+        let has_waiting_rival = others.take(WAITING_MAX).any(|key| {
             // The placeholders of a framework that has launched nothing are a guess.
             let has_placeholders = self.allocator.demands.has_launched(key);
             self.queue
                 .has_blocked_request(key, has_placeholders, &competes)
-        })
+        });
+        if has_waiting_rival {
+            DisplacementCost::Nothing
+        } else if competes(&own) {
+            // A framework that is likely to accept its offer does not wait, but may launch a task like this one.
+            DisplacementCost::Load
+        } else {
+            DisplacementCost::Preference
+        }
     }
 
     /// Returns the agent's offers that give way at this cost or a lower one.

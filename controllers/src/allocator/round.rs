@@ -180,6 +180,8 @@ impl<'a> AllocationRound<'a> {
             self.now,
         );
         let mut placing = self.activate_queues(&waiting);
+        let has_newcomer =
+            self.has_externals && (self.allocator.demands).has_newcomer(self.allocator.offers());
         let mut served_last = Vec::new();
         let mut unattended = Vec::new();
 
@@ -217,8 +219,7 @@ impl<'a> AllocationRound<'a> {
                     unattended.push(OfferRecipient { framework, pool });
                     false
                 }
-                // It has let an offer expire while others wait, so it gets only what they leave.
-                Some(framework) if self.is_served_last(&key) => {
+                Some(framework) if self.is_served_last(&key, has_newcomer) => {
                     served_last.push(OfferRecipient {
                         framework,
                         pool: pool.clone(),
@@ -330,15 +331,17 @@ impl<'a> AllocationRound<'a> {
         self.gets_offers(framework) && framework.wants_grants()
     }
 
-    /// Whether the external framework gets only what queued work leaves. A framework that lets its
-    /// offers expire keeps a small share, and so stays early in DRF order. Several of them would
-    /// otherwise be offered the free capacity in turn, forever.
-    fn is_served_last(&self, key: &ObjectKey) -> bool {
+    /// Whether the external framework gets only what the others leave.
+    fn is_served_last(&self, key: &ObjectKey, has_newcomer: bool) -> bool {
         let demands = &self.allocator.demands;
+        // A framework that lets its offers expire keeps a small share, and so stays early in DRF order.
+        // Several of them would otherwise be offered the free capacity in turn, forever.
+        let is_hoarding = demands.is_hoarding(key) && self.queue.frameworks().next().is_some();
+        // One that only declines keeps a share of zero. Built-in tasks would take each of its offers,
+        // ahead of a framework that is before them in DRF order.
+        let is_in_way = has_newcomer && demands.only_declines(key);
         let starvation = self.allocator.holds.starvation();
-        demands.is_hoarding(key)
-            && self.queue.frameworks().next().is_some()
-            && starvation.unit_of(key).is_none()
+        (is_hoarding || is_in_way) && starvation.unit_of(key).is_none()
     }
 
     /// Enters these frameworks in the DRF order. Returns those with a unit that is not blocked, and their pools.

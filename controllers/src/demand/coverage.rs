@@ -41,7 +41,10 @@ impl OfferedSlot {
         member: &ColocatedRequest<'_>,
         now: UnixMillis,
     ) -> bool {
-        if !member.is_within(&self.capacity.left) {
+        let is_elsewhere = member
+            .chosen_agent()
+            .is_some_and(|chosen| *chosen != self.agent);
+        if is_elsewhere || !member.is_within(&self.capacity.left) {
             return false;
         }
 

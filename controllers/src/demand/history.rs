@@ -233,6 +233,12 @@ impl OfferHistory {
         !self.has_launched() && outcomes.any(|outcome| outcome == OfferOutcome::Declined)
     }
 
+    /// Whether it has launched nothing, and its latest offers, if it has had any, were rescinded.
+    pub(super) fn is_untried(&self) -> bool {
+        let mut outcomes = self.last_offers.iter().map(|(.., outcome)| *outcome);
+        !self.has_launched() && outcomes.all(|outcome| outcome == OfferOutcome::Rescinded)
+    }
+
     /// Whether it may want something that none of its tasks has shown.
     pub(super) fn may_guess(&self) -> bool {
         self.is_revived || !self.has_launched() && !self.has_withdrawn && !self.has_chosen
@@ -251,6 +257,16 @@ impl OfferHistory {
         self.declined.iter().any(|decline| {
             decline.paused_at.is_some_and(|at| now < at + pause)
                 && decline.slot.capacity.left.contains(resources)
+        })
+    }
+
+    /// Whether the framework has lately declined an offer of the agent.
+    pub(super) fn has_declined_agent(&self, agent: &str, now: UnixMillis) -> bool {
+        let pause = self.pause(STATED_PAUSE);
+        self.declined.iter().any(|decline| {
+            *decline.slot.agent == *agent
+                && !decline.is_remainder
+                && decline.paused_at.is_some_and(|at| now < at + pause)
         })
     }
 

@@ -300,6 +300,11 @@ impl Inference<'_> {
             .map_or(0, |count| u32::try_from(count).unwrap_or(u32::MAX))
     }
 
+    /// Whether the framework has not let its last offer expire.
+    pub(super) const fn responds(&self) -> bool {
+        self.history.expiries == 0
+    }
+
     fn offered(&self) -> Resources {
         sum_scalars(self.coverage.slots.iter().map(|slot| &slot.capacity.left))
     }

@@ -96,7 +96,10 @@ impl Inference<'_> {
             return ClassDemand::Offered;
         }
         if self.is_paused(&first, true) {
-            return ClassDemand::Declined;
+            // A scheduler that chooses agents may want only certain ones. It gets no offers unasked, so
+            // without further turns the others would take those agents whenever they are free.
+            let takes_turns = framework.demand.chooses_agents && self.responds();
+            return ClassDemand::Declined { takes_turns };
         }
         if !self.may_be_offered(&first) {
             return ClassDemand::Units(0);
@@ -105,7 +108,7 @@ impl Inference<'_> {
         // A class that already waits keeps its turn. Otherwise others would take freed capacity before
         // its scheduler could choose it.
         let is_waiting = view.queue.demand(&framework.key, class).count() > 0;
-        if framework.demand.chooses_agents && !is_waiting {
+        if framework.demand.chooses_agents && !is_waiting && !first.requests_offer() {
             return ClassDemand::Choosable(uncovered);
         }
         ClassDemand::Units(uncovered)

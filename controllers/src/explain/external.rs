@@ -31,7 +31,7 @@ pub(super) fn explain_scheduler(
             "was offered capacity that fits it, and has not launched it",
             "its scheduler to accept an offer",
         )
-    } else if demand == ClassDemand::Declined {
+    } else if matches!(demand, ClassDemand::Declined { .. }) {
         (
             "has left an offer unused that fits it",
             "a later offer, or its scheduler to revive offers",

@@ -143,6 +143,8 @@ pub struct CachedChoice {
     pub pool: Option<ObjectName>,
     /// Whether tasks may be evicted for it.
     pub may_preempt: bool,
+    /// Whether the agent is offered for the task, which the allocator then does not bind.
+    pub as_offer: bool,
 }
 
 /// What was decided about a run when it was bound.
@@ -315,6 +317,13 @@ impl CachedTask {
     pub(crate) fn is_evicting(&self) -> bool {
         let eviction = self.eviction.as_ref();
         eviction.is_some_and(|eviction| eviction.attempt == self.attempt)
+    }
+
+    /// Whether the current run is being evicted to make room for another task.
+    #[must_use]
+    pub(crate) fn is_being_preempted(&self) -> bool {
+        let reason = self.eviction.as_ref().map(|eviction| &*eviction.reason);
+        self.is_evicting() && matches!(reason, Some("Preempted" | "Reclaimed"))
     }
 
     /// Returns the uid of the TaskGroup that has created the task, whether or not that exists.

@@ -147,7 +147,8 @@ impl<'a> ColocatedRequest<'a> {
         }
     }
 
-    fn chosen_agent(&self) -> Option<&ObjectName> {
+    /// Returns the agent that an external scheduler has chosen for the tasks.
+    pub(crate) fn chosen_agent(&self) -> Option<&ObjectName> {
         let mut choices = self.tasks.iter().filter_map(|task| task.choice.as_ref());
         Some(&choices.next()?.agent)
     }

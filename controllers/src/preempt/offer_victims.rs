@@ -214,7 +214,15 @@ impl<'a> UnitSearch<'_, 'a> {
             }
         }
         // Capacity that frees up anyway goes by the DRF order, unless it is owed to the unit.
-        let is_needless = plan.victims.is_empty() && plan.offers.is_empty() && !plan.is_owed;
+        // Victims that no nomination has are those of an earlier leader, and were evicted for a unit like this.
+        let has_earlier_victims = plan
+            .awaited
+            .iter()
+            .any(|task| task.is_being_preempted() && !self.leaving.victims.contains(&task.key));
+        let is_needless = plan.victims.is_empty()
+            && plan.offers.is_empty()
+            && !plan.is_owed
+            && !has_earlier_victims;
         let awaits_successor = plan
             .agents
             .values()

@@ -20,7 +20,7 @@ impl SchedulingQueue {
     /// Returns the classes of an external framework's pending tasks whose demand `demand.rs` decides, in order.
     pub(crate) fn pending_classes(&self, framework: &ObjectKey) -> Vec<&TaskClass> {
         let mut all = self.task_classes(framework);
-        all.retain(|class| !matches!(class, TaskClass::Chosen(..)));
+        all.retain(|class| !class.is_chosen());
         all
     }
 

@@ -47,7 +47,10 @@ pub(crate) enum ClassDemand {
     /// None, because their scheduler has offers that fit them.
     Offered,
     /// None, because their scheduler has left such an offer unused.
-    Declined,
+    Declined {
+        /// Whether the class is still offered other agents that are free at its turn.
+        takes_turns: bool,
+    },
 }
 
 impl ClassDemand {
@@ -56,12 +59,17 @@ impl ClassDemand {
         match self {
             Self::All | Self::Placeholders => usize::MAX,
             Self::Units(count) => count,
-            Self::Choosable(_) | Self::Offered | Self::Declined => 0,
+            Self::Choosable(_) | Self::Offered | Self::Declined { .. } => 0,
         }
     }
 
     const fn stays_blocked(self) -> bool {
-        matches!(self, Self::Placeholders) || self.count() == 0
+        match self {
+            Self::Placeholders | Self::Choosable(_) | Self::Offered => true,
+            Self::All => false,
+            Self::Units(count) => count == 0,
+            Self::Declined { takes_turns } => !takes_turns,
+        }
     }
 }
 
@@ -143,7 +151,7 @@ impl FrameworkQueue {
     ) -> (Arc<FrameworkClass>, TaskRank) {
         let rank = self.order.rank(task, arrival);
         let share = self.order.share(&task.shape, total);
-        let demand = if !self.order.is_external() || matches!(class, TaskClass::Chosen(..)) {
+        let demand = if !self.order.is_external() || class.is_chosen() {
             ClassDemand::All
         } else if task.is_placeholder() {
             ClassDemand::Placeholders

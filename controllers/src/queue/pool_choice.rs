@@ -53,8 +53,8 @@ impl SchedulingQueue {
 
 /// Whether an external scheduler wants the unit in this pool. Suppression applies only to offers.
 fn is_wanted(framework: &CachedFramework, unit: &SchedulingUnit, pool: &ObjectName) -> bool {
-    if !unit.is_chosen() {
-        return !framework.demand.suppressed_pools.contains(pool);
+    if !unit.is_chosen() && framework.demand.suppressed_pools.contains(pool) {
+        return false;
     }
     // A gang is charged to one pool, so the first that one of its tasks names applies.
     let mut named = unit

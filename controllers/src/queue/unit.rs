@@ -94,9 +94,15 @@ impl SchedulingUnit {
         self.tasks.first().is_some_and(|task| task.is_placeholder())
     }
 
-    /// Whether an external scheduler has chosen an agent for each task.
+    /// Whether an external scheduler has chosen an agent for each task, to which the allocator is to bind it.
     pub(crate) fn is_chosen(&self) -> bool {
-        self.tasks.iter().all(|task| task.choice.is_some())
+        self.tasks.iter().all(|task| task.choice.is_some()) && !self.requests_offer()
+    }
+
+    /// Whether an external scheduler has asked for an offer of a certain agent for some task.
+    pub(crate) fn requests_offer(&self) -> bool {
+        let mut choices = self.tasks.iter().filter_map(|task| task.choice.as_ref());
+        choices.any(|choice| choice.as_offer)
     }
 
     /// Whether the allocator binds the unit once it has placed it, instead of offering or holding its capacity.

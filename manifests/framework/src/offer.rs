@@ -270,8 +270,24 @@ impl AgentOffer {
     fn free_after(&self, free: &Resources, unit: &TaskUnit) -> Result<Resources, AcceptRefusal> {
         unit.check()?;
         unit.check_agent(&self.spec.agent)?;
+        self.check_offered(unit)?;
         let mut tasks = unit.tasks();
         tasks.try_fold(free.clone(), |free, task| self.take(&free, task, unit))
+    }
+
+    /// Checks that it consists of Offers alone, if only an accept can launch the unit.
+    pub(crate) fn check_offered(&self, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
+        if !unit.needs_offer() {
+            return Ok(());
+        }
+        self.round.lock().needs_offers = true;
+        if self.offered.is_none() {
+            return Ok(());
+        }
+        Err(RefusalCause::InsufficientResources.because(format!(
+            "a launch that creates or deletes objects waits for an offer of agent {}",
+            self.spec.agent
+        )))
     }
 
     /// Returns what one task of a unit leaves of `free`.
@@ -283,13 +299,6 @@ impl AgentOffer {
     ) -> Result<Resources, AcceptRefusal> {
         if self.declined_for.is_some() {
             return Err(RefusalCause::OfferEnded.because("the offer is declined"));
-        }
-        if unit.needs_offer() {
-            self.round.lock().needs_offers = true;
-            if self.offered.is_some() {
-                return Err(RefusalCause::InsufficientResources
-                    .because("a launch that creates or deletes objects waits for an offer"));
-            }
         }
         if self.launches.len() >= TASKS_MAX {
             return Err(RefusalCause::InsufficientResources
@@ -309,7 +318,7 @@ impl AgentOffer {
         let taken = ports::allocate(&task.spec, requested, &usable, &unit.fixed_ports)
             .map_err(|all| resource_refusal(RefusalCause::InsufficientResources, &all))?;
         self.check_suits(task, unit)?;
-        if self.would_choose(task, unit) {
+        if self.would_choose(task, unit) && !unit.needs_offer() {
             self.scores.check_choice(task, &self.spec)?;
         }
         self.scores.check_headroom(task, &self.spec)?;

@@ -4,7 +4,8 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::kinds::Task;
+use kube::ResourceExt;
+use manifests::kinds::{AgentChoice, Task};
 use manifests::resources::Resources;
 
 use crate::scores::unsuitable;
@@ -25,6 +26,8 @@ struct OfferRank {
     /// The task's own reservation comes first, then other reserved resources, and revocable ones last.
     source: i32,
     builtin: f64,
+    /// The number of tasks that would not have to wait for an offer.
+    launchable: i32,
 }
 
 /// An offer that fits a task.
@@ -85,6 +88,7 @@ impl<'a> OfferSearch<'a> {
             )],
             _ => self.place_gang()?,
         };
+        self.request_missing_offers(&chosen)?;
         let is_joint = chosen
             .windows(2)
             .any(|pair| pair[0].1.index != pair[1].1.index);
@@ -101,6 +105,35 @@ impl<'a> OfferSearch<'a> {
         }
         unit.is_launched.set(true);
         Ok(())
+    }
+
+    /// Fails if the launch needs an offer that the framework does not have, and asks the allocator for it.
+    fn request_missing_offers(
+        &self,
+        chosen: &[(&Arc<Task>, OfferChoice)],
+    ) -> Result<(), AcceptRefusal> {
+        let mut offers = chosen.iter().map(|(_, choice)| &self.offers[choice.index]);
+        let missing = offers.find_map(|offer| Some((offer, offer.check_offered(self.unit).err()?)));
+        let Some((missing, refusal)) = missing else {
+            return Ok(());
+        };
+
+        // The offer will have all that is free on the agent, so one unit asks for all that want it.
+        let requests = &mut missing.round.lock().offer_requests;
+        let agent = &missing.spec().agent;
+        if !requests.values().any(|request| request.agent == *agent) {
+            requests.extend(chosen.iter().map(|(task, choice)| {
+                let spec = self.offers[choice.index].spec();
+                let request = AgentChoice {
+                    agent: spec.agent.clone(),
+                    pool: Some(spec.pool.clone()),
+                    may_preempt: false,
+                    as_offer: true,
+                };
+                (task.name_any(), request)
+            }));
+        }
+        Err(refusal)
     }
 
     fn place_gang(&mut self) -> Result<Vec<(&'a Arc<Task>, OfferChoice)>, AcceptRefusal> {
@@ -267,6 +300,12 @@ impl<'a> OfferSearch<'a> {
         let spec = offer.spec();
         self.unit.check_agent(&spec.agent)?;
         let cost = self.builtin_cost(task, offer)?;
+        let offered = offer.check_offered(self.unit);
+        let is_launchable = offered.is_ok();
+        let may_request = || cost.is_some() && offer.round.lock().has_offers_on;
+        if !is_launchable && !may_request() {
+            offered?;
+        }
         let (left, partner) = match offer.take(&offer.free, task, self.unit) {
             Ok(left) => (left, None),
             Err(refusal) => self.take_with_partner(task, offer).ok_or(refusal)?,
@@ -279,7 +318,10 @@ impl<'a> OfferSearch<'a> {
         let share = taken
             .dominant_share(&offer.free)
             .map_or(0.0, |(_, it)| it.to_f64());
-        let rank = OfferRank::new(offer, score, cost.unwrap_or(share));
+        let rank = OfferRank {
+            launchable: is_launchable.into(),
+            ..OfferRank::new(offer, score, cost.unwrap_or(share))
+        };
         Ok(OfferChoice {
             index,
             partner,
@@ -345,6 +387,7 @@ impl OfferRank {
             source: i32::from(spec.reservation.is_some()) + i32::from(spec.reserved_for.is_some())
                 - i32::from(spec.revocable),
             builtin: -cost,
+            launchable: 1,
         }
     }
 
@@ -353,6 +396,7 @@ impl OfferRank {
             score: self.score + other.score,
             source: self.source + other.source,
             builtin: self.builtin + other.builtin,
+            launchable: self.launchable + other.launchable,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kube::{Resource, ResourceExt};
 use manifests::accept::GangId;
-use manifests::kinds::Task;
+use manifests::kinds::{AgentChoice, Task};
 use manifests::ports;
 use manifests::resources::{Ranges, Resources};
 
@@ -41,13 +41,18 @@ pub(crate) struct RecordedActivity {
     /// Whether the scheduler has prepared or tried a launch that only an accept can make.
     pub(crate) needs_offers: bool,
     pub(crate) effort: SearchEffort,
+    /// Whether the framework's offers are on. Only then is it worth asking for those of certain agents.
+    pub(crate) has_offers_on: bool,
+    /// The agents of which offers are wanted, by task.
+    pub(crate) offer_requests: BTreeMap<String, AgentChoice>,
 }
 
 impl RoundActivity {
-    pub(crate) fn new(effort: SearchEffort) -> Self {
+    pub(crate) fn new(effort: SearchEffort, has_offers_on: bool) -> Self {
         Self(Mutex::new(RecordedActivity {
-            needs_offers: false,
             effort,
+            has_offers_on,
+            ..RecordedActivity::default()
         }))
     }
 
@@ -132,6 +137,8 @@ impl TaskUnit {
     ///
     /// The Reservation is kept for that task whenever it waits to restart. Set its `spec.task` to keep other
     /// tasks out at all times.
+    ///
+    /// Such a launch needs an offer. If the best agent is not offered, `best_fit` asks for it, and fails in this round.
     pub fn create(&mut self, object: impl Into<FrameworkObject>) {
         self.changes.create(object.into(), &self.tasks);
         self.request_offers();

@@ -242,6 +242,9 @@ impl AllocationRound<'_> {
         } else if unit.is_bound_directly(framework) {
             self.record_terms(&context);
             self.send_bindings(&context);
+        } else if self.skips_turn(&context) {
+            self.roll_back(&context);
+            return Err(BindFailure::Capacity);
         } else if self.leave_to_choice(&context) {
             return Ok(());
         } else {

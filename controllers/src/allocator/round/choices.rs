@@ -45,11 +45,30 @@ impl AllocationRound<'_> {
         }
     }
 
+    /// Whether a placed unit whose scheduler has declined an earlier turn needs none now: the scheduler has
+    /// declined this agent too, or can still choose it later.
+    pub(super) fn skips_turn(&self, context: &BindContext<'_>) -> bool {
+        let key = &context.framework.key;
+        let demand = self.queue.demand(key, &context.unit.class);
+        if !matches!(demand, ClassDemand::Declined { .. }) {
+            return false;
+        }
+        let allocator = &self.allocator;
+        let tasks = context.unit.tasks.iter();
+        let mut bindings = tasks.filter_map(|task| allocator.pending_bindings.get(&task.key));
+        !self.has_rivals(key)
+            || bindings.all(|binding| {
+                let agent = &binding.target.agent;
+                allocator.demands.has_declined_agent(key, agent, self.now)
+            })
+    }
+
     /// Undoes the placement of a unit that has waited, if nobody else could take its capacity. Its scheduler
     /// then needs no offer. Returns whether it did.
     pub(super) fn leave_to_choice(&mut self, context: &BindContext<'_>) -> bool {
         let key = &context.framework.key;
         if !context.framework.demand.chooses_agents
+            || context.unit.requests_offer()
             || context.cause != PlacementCause::Order
             || self.has_rivals(key)
         {

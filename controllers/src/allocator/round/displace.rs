@@ -66,8 +66,8 @@ impl AllocationRound<'_> {
         // placement. The allocator does not know what an external scheduler prefers, and takes it
         // that its choice is such an improvement.
         let mut best = search(DisplacementCost::Nothing, among).or_else(|| {
-            let is_preferred = request.chosen_agent.is_some() && displacer.yields_to_choice();
-            is_preferred.then(|| search(DisplacementCost::Preference, among))?
+            request.chosen_agent?;
+            search(displacer.max_cost_for_choice(), among)
         })?;
 
         // `among` was only a quick test of whether the task fits now. The best agent may be
@@ -130,8 +130,8 @@ impl AllocationRound<'_> {
             return None;
         }
         let displacer = self.displacer(context);
-        let max = if context.unit.is_chosen() && displacer.yields_to_choice() {
-            DisplacementCost::Preference
+        let max = if context.unit.is_chosen() {
+            displacer.max_cost_for_choice()
         } else {
             DisplacementCost::Nothing
         };

@@ -95,7 +95,9 @@ impl AllocationRound<'_> {
         {
             return Err(BindFailure::Quota);
         }
-        let is_guessed = context.unit.tasks.iter().any(|task| task.is_guess);
+        // A launch that creates objects may need more than its task does.
+        let is_guessed =
+            context.unit.requests_offer() || context.unit.tasks.iter().any(|task| task.is_guess);
         let is_in_order = context.cause == PlacementCause::Order;
 
         // Make no offer that is below the framework's minimum, was declined, or would end in
@@ -122,6 +124,12 @@ impl AllocationRound<'_> {
             if is_guessed {
                 self.guessed.push((key, to.clone()));
             }
+        }
+        // As with a grant, it gets the rest of the agent unless queued units compete. Otherwise the
+        // framework whose idle offer was rescinded for it could get that.
+        let is_alone = (self.queue.active_frameworks()).all(|key| *key == to.framework.key);
+        if context.unit.requests_offer() && is_alone {
+            self.complete_guessed_offers();
         }
         Ok(())
     }

@@ -13,7 +13,8 @@ use crate::core::ControllerCore;
 use crate::ledger::{AgentAccount, ChargeTarget, PeerEffect, ResourceSource};
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectName};
 use crate::placement::{
-    ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, penalty_cost,
+    ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, missing_object,
+    penalty_cost, without_missing_objects,
 };
 use crate::time::UnixMillis;
 use crate::tracked_offers::TrackedOffer;
@@ -81,7 +82,7 @@ impl<'a> ChoosableCapacity<'a> {
         let pool = first.pools.first().unwrap_or(&framework.pool);
         let state = (&core.allocator, &core.queue);
         let displacer = Displacer::new(state, &framework.key, pool, first.unit);
-        let takes_costly = displacer.yields_to_choice();
+        let max_cost = displacer.max_cost_for_choice();
 
         let ledger = core.allocator.ledger();
         let mut smallest = first.task.shape.resources.without_ports();
@@ -107,7 +108,7 @@ impl<'a> ChoosableCapacity<'a> {
             }
             let offers = (account.holds().len() + 1) * framework.all_pools().count();
             bytes += offers * description_bytes(agent);
-            let candidate = CandidateAgent::new(agent, account, &displacer, takes_costly);
+            let candidate = CandidateAgent::new(agent, account, &displacer, max_cost);
             found.agents.push(candidate);
         }
         found
@@ -133,17 +134,21 @@ impl<'a> ChoosableCapacity<'a> {
         let core = self.core;
         let mut refusal = None;
         let mut scored = BTreeSet::new();
+        // Its scheduler may create what is missing with the launch, and must then choose among all agents.
+        let launchable = without_missing_objects(&core.cache, class.task);
+        let missing = missing_object(&core.cache, class.task);
+        let task = launchable.as_ref().unwrap_or(class.task);
         let pools = class.pools.iter();
         for pool in pools.filter_map(|pool| core.cache.pools.get(pool)) {
             let (bypass, beside_guarantees) = self.bypasses(class, pool);
             let has_revocable = core.allocator.ledger().has_revocable();
             let may_be_revocable = has_revocable && class.unit.on_revocable_cpus(pool).is_some();
             let revocable = may_be_revocable.then(|| {
-                let resources = class.task.shape.resources.clone();
-                class.task.with_request(resources.into_revocable())
+                let resources = task.shape.resources.clone();
+                task.with_request(resources.into_revocable())
             });
 
-            for task in [Some(class.task), revocable.as_ref()].into_iter().flatten() {
+            for task in [Some(task), revocable.as_ref()].into_iter().flatten() {
                 let pinned = class.unit.pinned_agent.as_ref();
                 let Some(member) = ColocatedRequest::new(vec![task], pinned) else {
                     continue;
@@ -160,6 +165,10 @@ impl<'a> ChoosableCapacity<'a> {
                         Ok(cost) if scored.insert(index) => {
                             let mut score = scorer.score(class, agent, &wanted.request);
                             score.cost += cost;
+                            if let Some(missing) = &missing {
+                                let obstacle = LaunchObstacle::Placement(missing.clone());
+                                scorer.refuse(&mut score, class, agent, &obstacle);
+                            }
                             by_agent.insert(agent.name.to_string(), score);
                         }
                         Ok(_) => {}
@@ -303,19 +312,16 @@ impl<'a> CandidateAgent<'a> {
         agent: &'a CachedAgent,
         account: &'a AgentAccount,
         displacer: &Displacer<'_>,
-        takes_costly: bool,
+        max_cost: DisplacementCost,
     ) -> Self {
         let without = |max| {
             let offers = displacer.offers_up_to(&agent.name, max);
             TrackedOffer::account_without(account, offers)
         };
-        let idle = without(if takes_costly {
-            DisplacementCost::Load
-        } else {
-            DisplacementCost::Nothing
-        });
+        let idle = without(max_cost.min(DisplacementCost::Load));
         let mut costed = displacer.costed_offers(&agent.name);
-        let has_more = takes_costly && costed.any(|(cost, _)| cost == DisplacementCost::Preference);
+        let has_more = max_cost == DisplacementCost::Preference
+            && costed.any(|(cost, _)| cost == DisplacementCost::Preference);
         Self {
             agent,
             idle: idle.map_or(Cow::Borrowed(account), Cow::Owned),

@@ -128,6 +128,7 @@ fn choice(status: &kinds::TaskStatus) -> Option<Arc<CachedChoice>> {
         agent: choice.agent.as_str().into(),
         pool: choice.pool.as_deref().map(Into::into),
         may_preempt: choice.may_preempt,
+        as_offer: choice.as_offer,
     }))
 }
 

@@ -7,6 +7,7 @@ use manifests::kinds::{GroupPlacement, PodGang};
 use super::FrameworkQueue;
 use crate::model::{CachedTask, ObjectKey, offerable_size};
 use crate::object_cache::{ObjectCache, sort_pod_group};
+use crate::placement::without_missing_objects;
 use crate::queue::{SchedulingUnit, TaskClass};
 
 impl FrameworkQueue {
@@ -20,7 +21,7 @@ impl FrameworkQueue {
     }
 
     /// Enlarges an external framework's tasks to the smallest offer that it takes, and applies its backoff.
-    /// Tasks whose agents are chosen need no offer, and preempt only if their choice says so.
+    /// Tasks whose agents are chosen preempt only if their choice says so, and most need no offer.
     pub(in crate::queue) fn as_offered(
         &self,
         cache: &ObjectCache,
@@ -33,19 +34,21 @@ impl FrameworkQueue {
         let Some(framework) = first.and_then(|task| cache.frameworks.get(&task.framework)) else {
             return unit;
         };
-        if unit.is_chosen() {
-            for task in &mut unit.tasks {
-                if task
-                    .choice
-                    .as_ref()
-                    .is_some_and(|choice| !choice.may_preempt)
-                {
-                    Arc::make_mut(task).never_preempts = true;
-                }
+        for task in &mut unit.tasks {
+            let choice = task.choice.as_ref();
+            if choice.is_some_and(|choice| !choice.may_preempt) {
+                Arc::make_mut(task).never_preempts = true;
             }
+        }
+        if unit.is_chosen() {
             return unit;
         }
+
+        let may_create = unit.requests_offer();
         for (at, task) in unit.tasks.iter_mut().enumerate() {
+            if may_create && let Some(launchable) = without_missing_objects(cache, task) {
+                *task = launchable;
+            }
             let size = offerable_size(framework, &framework.pool, &task.shape.resources);
             if size != task.shape.resources && (at == 0 || !unit.colocated) {
                 *task = task.with_request(size);

@@ -39,7 +39,7 @@
 //! | `delete NAME kind=agents` | deletes an object, by default a task |
 //! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task's state |
 //! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | accepts or declines the agent's offer; `pool` selects the offer, `all` includes all matching offers, and `by` accepts as a framework that it is shared with |
-//! | `choose TASK agent=n1 pool=p preempts`, `choose TASK` | its external scheduler chooses an agent, or withdraws the choice. `framework NAME external chooses` sets `suppressed` and `choosesAgents` |
+//! | `choose TASK agent=n1 pool=p preempts offer`, `choose TASK` | its external scheduler chooses an agent, or withdraws the choice. `framework NAME external chooses` sets `suppressed` and `choosesAgents` |
 //! | `beat a,b`, `silence a,b` | these agents sent a heartbeat just now, or ten seconds ago; all other Ready agents just now |
 //! | `pass MS` | advances time |
 //! | `leader EPOCH` | a new leader takes over |
@@ -428,6 +428,7 @@ fn choice(from: &mut CommandFields<'_>) -> Option<AgentChoice> {
         agent: from.text("agent")?.to_owned(),
         pool: from.text("pool").map(str::to_owned),
         may_preempt: from.flag("preempts"),
+        as_offer: from.flag("offer"),
     })
 }
 

@@ -47,6 +47,25 @@ fn a_choice_takes_back_only_the_idle_offer_in_its_way() {
 }
 
 #[test]
+fn a_choice_can_ask_for_an_offer_of_an_agent_that_another_framework_holds() {
+    check(
+        &format!(
+            "{CLUSTER}
+             framework holder pool=p external timeout=1h
+             pass 6000
+             task t framework=e cpus=1
+             choose t agent=n2 offer
+             pass 1000
+             show tasks
+             show offers"
+        ),
+        "t Pending -
+         holder on n1: cpus 2 Open
+         e on n2: cpus 2 Open",
+    );
+}
+
+#[test]
 fn choices_for_a_full_agent_start_in_the_order_of_the_queue() {
     check(
         "pool p policy=Priority

@@ -146,6 +146,17 @@ fn no_more_is_evicted_than_starts() {
 }
 
 #[test]
+fn a_new_leader_keeps_the_capacity_of_victims_for_their_preemptor() {
+    check_cases(PromiseCase::of_schedulers, [2_038, 3_334].into_iter());
+}
+
+/// A slow Mesos framework beside a scheduler that chooses its last free CPU, and beside one that only declines.
+#[test]
+fn a_mesos_framework_keeps_the_offers_that_are_its_share() {
+    check_cases(PromiseCase::of_schedulers, [2_679, 4_667].into_iter());
+}
+
+#[test]
 #[ignore = "system tier: large input"]
 fn promises_to_schedulers_hold_on_more_seeds() {
     let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());

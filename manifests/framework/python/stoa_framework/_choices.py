@@ -13,6 +13,8 @@ from ._scores import RoundScores
 BINDING_WAIT = 0.25
 # A launch was made because the agent had room. If it waits this long, others were served first.
 WAIT_MAX = 2
+# The same for a launch that waits for an offer. Another framework may keep its own offer of the agent for 5 s.
+OFFER_WAIT_MAX = 10
 # A transaction takes further units until it has this many writes.
 WRITES_MAX = 512
 
@@ -52,11 +54,12 @@ class ChoiceTracker:
             if not choice or choice.get("mayPreempt"):
                 continue
             since = earlier.get((name, choice["agent"]), now)
-            if now - since < WAIT_MAX:
+            timeout, outcome = (OFFER_WAIT_MAX, "offered") if choice.get("asOffer") else (WAIT_MAX, "bound to")
+            if now - since < timeout:
                 self._waiting_since[name, choice["agent"]] = since
             else:
                 summary = task.status.get("waiting", {}).get("summary", "it is not its turn")
-                yield name, choice["agent"], Refusal("CapacityHeld", f"it was not bound to agent {choice['agent']}: {summary}")
+                yield name, choice["agent"], Refusal("CapacityHeld", f"it was not {outcome} agent {choice['agent']}: {summary}")
 
     def requests(self, round: Round, pending: Sequence[TaskUnit], now: float) -> list[Request]:
         """Returns the writes that make the stored choices those of the round, in the order of the queue."""
@@ -99,6 +102,7 @@ def _wanted(round: Round, pending: Sequence[TaskUnit]) -> dict[str, Json | None]
     # A launch lasts only while each round repeats it. `choose` is not repeated.
     tasks = (task for unit in pending for task in unit.tasks)
     wanted: dict[str, Json | None] = {task.name: None for task in tasks if not (_choice(task) or {}).get("mayPreempt")}
+    wanted.update(round._scores.offer_requests)
     for unit, agents in round._chosen.items():
         wanted.update((task.name, {"agent": agents[task.name], "mayPreempt": True} if agents else None) for task in unit.tasks)
     for launch in round._launches:
@@ -116,7 +120,8 @@ def _is_equivalent(wanted: Json | None, stored: Json | None) -> bool:
         return wanted is stored
     is_same_pool = "pool" not in wanted or "pool" not in stored or wanted["pool"] == stored["pool"]
     may_preempt = stored.get("mayPreempt", False) >= wanted.get("mayPreempt", False)
-    return bool(wanted["agent"] == stored["agent"] and is_same_pool and may_preempt)
+    is_same_kind = wanted.get("asOffer", False) == stored.get("asOffer", False)
+    return bool(wanted["agent"] == stored["agent"] and is_same_pool and is_same_kind and may_preempt)
 
 
 def _write(task: Object, choice: Json | None) -> Json:
@@ -137,4 +142,5 @@ def _wait_for(task: Object | None, body: Json) -> float:
     choice = body.get("choice")
     if not _is_equivalent(choice, _choice(task)):
         return WATCH_TIMEOUT
-    return BINDING_WAIT if choice and not choice.get("mayPreempt") and "waiting" not in task.status else 0
+    is_bound_soon = choice and not choice.get("mayPreempt") and not choice.get("asOffer")
+    return BINDING_WAIT if is_bound_soon and "waiting" not in task.status else 0

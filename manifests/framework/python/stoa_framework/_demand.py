@@ -26,6 +26,8 @@ class RoundDemand(NamedTuple):
     unscored: set[str]
     needs_offers: bool
     has_read_offers: bool
+    # Whether the scheduler has seen every queued task, with the free capacity of all agents.
+    has_seen_all: bool
     is_finished: bool
 
     @classmethod
@@ -35,6 +37,8 @@ class RoundDemand(NamedTuple):
             unscored={unit.name for unit in pending if not round._scores.may_choose(unit.tasks[0])},
             needs_offers=round._wants_offers or round._scores.needs_offers,
             has_read_offers=round._combined is not None,
+            has_seen_all=round._scores.capacity is not None
+            and sum(len(unit.tasks) for unit in pending) == len(round._scores.listed),
             is_finished=round._is_finished,
         )
 
@@ -71,7 +75,9 @@ class OfferDemand:
         """Returns the real offers to decline, and the patch of the Framework's demand."""
         unused = [offer for offer in offers if all(launch.fit.is_choice for launch in offer._launches)]
         since = self._held_since or now
-        is_due = round.is_finished or now - since >= HOLD
+        # Such an offer is the turn of a task that the scheduler has just decided about. Others wait for its resources.
+        is_unwanted = self._is_choosing and round.has_seen_all and bool(round.pending) and not round.needs_offers
+        is_due = round.is_finished or is_unwanted or now - since >= HOLD
         self._held_since = since if unused and not is_due else None
         # An offer with launches here is in the way of their choices.
         declined = [offer for offer in unused if is_due or offer._declined_for is not None or offer._launches]

@@ -55,7 +55,8 @@ class Launch(NamedTuple):
     offer: "AgentOffer"
     fit: Fit
     score: Json
-    # The scheduler's score, the source of the resources and the built-in score. The highest is the best.
+    # The scheduler's score, the source of the resources, the built-in score, and whether it needs no further offer.
+    # The highest is the best.
     rank: tuple[float, ...]
 
 

@@ -46,6 +46,8 @@ class TaskUnit:
         """Creates an object if and only if the unit is launched. A Reservation or Volume is on the first task's agent.
 
         A Reservation is kept for that task while it waits to restart. Set `spec.task` to keep others out at all times.
+
+        Such a launch needs an offer. If the best agent is not offered, `best_fit` asks for it, and fails in this round.
         """
         self._created.append(self._with_owner(new) if new.kind == "Reservation" else new)
 
@@ -69,8 +71,11 @@ class TaskUnit:
             plan = self._candidates(self.tasks[0], offers, score, only_best=True)
         else:
             plan = GangSearch(self, offers, score).plan()
-        # The allocator places a gang only as a whole.
         if any(launch.fit.is_choice for launch in plan):
+            if self._creates_objects:
+                _request_offers(plan)
+                return False
+            # The allocator places a gang only as a whole.
             plan = [launch._replace(fit=launch.fit._replace(is_choice=True)) for launch in plan]
         for launch in plan:
             launch.offer._push(launch)
@@ -103,21 +108,21 @@ class TaskUnit:
         needs = self._needs(task, scores)
         key = needs.key
         name = task.name
-        # The launch itself may create the Volume.
-        passable = "VolumeUnavailable" if self._created and task is self.tasks[0] else None
+        creates = bool(self._created) and task is self.tasks[0]
+        needs_offer = self._creates_objects
         found: list[Launch] = []
         for offer in offers:
             builtin: Json | None = {} if by_agent is None else by_agent.get(offer.agent)
             if builtin is None or name in offer._refused:
                 continue
-            if "refusal" in builtin and builtin["refusal"]["cause"] != passable:
+            if "refusal" in builtin and not (creates and _names_missing_object(builtin["refusal"])):
                 continue
             fit = offer._fit(needs, key)
             if fit is None or (cost := fit.share if by_agent is None else scores.cost(builtin)) is None:
                 continue
             if (own := score(task, offer)) is None:
                 continue
-            rank = (own, fit.preference, -cost)
+            rank = (own, fit.preference, -cost, not (needs_offer and fit.is_choice))
             if not only_best:
                 found.append(Launch(self, task, offer, fit, builtin, rank))
             elif not found or rank > found[0].rank:
@@ -125,13 +130,13 @@ class TaskUnit:
         return found
 
     def _needs(self, task: Object, scores: RoundScores) -> TaskNeeds:
-        may_choose = scores.may_choose(task) and not self._creates_objects
+        may_choose = scores.may_choose(task) and (scores.has_offers_on or not self._creates_objects)
         return TaskNeeds(
             resources=self._needed(task),
             access=ReservationAccess.of(task, scores.namespace),
             reserves=task is self.tasks[0] and any(new.kind == "Reservation" for new in self._created),
-            # The allocator would check an accept against the task's earlier choice.
-            may_accept=not (may_choose and self.choice()),
+            # A choice that waits keeps its place, and may be bound before an accept arrives.
+            may_accept=self._creates_objects or not (may_choose and self.choice()),
             may_choose=may_choose,
         )
 
@@ -142,3 +147,17 @@ class TaskUnit:
         used = total(task.resources, *(new.resources for new in self._created if new.kind == "Volume"))
         reserved = total(*(new.resources for new in self._created if new.kind == "Reservation"))
         return without(total(used, reserved), common(used, reserved))
+
+
+def _names_missing_object(refusal: Json) -> bool:
+    """Whether the launch itself may remove the cause, by creating a Volume or a Reservation."""
+    return bool(refusal["cause"] == "VolumeUnavailable" or refusal.get("field") == "spec.reservationAffinity")
+
+
+def _request_offers(plan: Sequence[Launch]) -> None:
+    """Asks for offers of the plan's agents. An offer has all that is free there, so one unit asks for all that want it."""
+    missing = next(launch.offer for launch in plan if launch.fit.is_choice)
+    requests = missing._scores.offer_requests
+    if all(request["agent"] != missing.agent for request in requests.values()):
+        for launch in plan:
+            requests[launch.task.name] = {"agent": launch.offer.agent, "pool": launch.offer._pool, "asOffer": True}

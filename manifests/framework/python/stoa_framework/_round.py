@@ -49,7 +49,7 @@ class Round:
         self._cache = cache
         self._scores = scores
         self._refused = refused
-        self._has_offers_on = has_offers_on
+        scores.has_offers_on = has_offers_on
         # None until the scheduler reads `offers`.
         self._combined: list[AgentOffer] | None = None
         self._created: list[Object] = []
@@ -66,7 +66,7 @@ class Round:
     def offers(self) -> list[AgentOffer]:
         """The agents on which pending tasks can run, and those of the outstanding offers."""
         # A scheduler that sizes new tasks by `free` must see only what it can accept.
-        enlarges = not self._has_offers_on
+        enlarges = not self._scores.has_offers_on
         self._combined = combine(self._cache["Offer"].values(), self._scores, self._refused, enlarges)
         return OfferList(self._combined, self._scores)
 

@@ -18,6 +18,10 @@ class RoundScores:
         self.capacity: list[Json] | None = response.get("capacity")
         # Whether a unit was tried that only real offers can launch.
         self.needs_offers = False
+        # Whether the framework's offers are on. Only then is it worth asking for those of certain agents.
+        self.has_offers_on = False
+        # The choices that ask for an offer, by task.
+        self.offer_requests: dict[str, Json] = {}
         scored = (task for unit in response["units"] for task in unit if "class" in task)
         self._by_task: dict[str, Json] = {task["name"]: response["classes"][task["class"]] for task in scored}
         scored_units = (unit for unit in self.units if all(name in self._by_task for name in unit))

@@ -75,6 +75,22 @@ class Choices(ClusterTest):
         cluster.run_until(lambda: all(it.state == "Finished" for it in cluster.tasks.values()))
         self.assertEqual({name: it.spec["agent"] for name, it in cluster.tasks.items()}, data)
 
+    def test_a_task_that_wants_one_agent_gets_it_at_its_turn_in_a_full_cluster(self):
+        def schedule(round):
+            for unit in round.pending:
+                unit.best_fit(round.offers, lambda task, offer: 0 if offer.agent == "a5" else None)
+
+        cluster = self.cluster(agents=12, cpus=1)
+        cluster.framework("busy", {"scheduler": "Builtin"})
+        cluster.start("mine", Scripted(schedule))
+        cluster.apply(*(task(f"b{n}", 1, "busy", expectedDuration=f"{20 + n % 12}s") for n in range(60)))
+        cluster.advance(3)
+        cluster.apply(*(task(f"t{n}", expectedDuration="5s") for n in range(3)))
+        cluster.advance(50)
+        mine = [cluster.tasks[f"t{n}"] for n in range(3)]
+        self.assertEqual([(it.state, it.spec.get("agent")) for it in mine], [("Finished", "a5")] * 3)
+        self.assertEqual(len(cluster.running), 12)
+
     def test_tasks_start_in_the_order_of_the_pool(self):
         cluster = self.cluster(agents=1, policy="Priority")
         cluster.apply(task("routine", 2), task("urgent", 2, priority=10))
@@ -196,6 +212,43 @@ class Reservations(ClusterTest):
 
         cluster.delete(cluster.objects("volumes")["data"])
         self.assertEqual(cluster.objects("volumes"), {})
+
+    def test_replicas_that_create_their_storage_spread_beside_a_holder(self):
+        def schedule(round):
+            for unit in round.pending:
+                unit.create(Object.new("Reservation", unit.name, {"resources": {"cpus": 1}}))
+                unit.create(Object.new("Volume", unit.name, {"size": "1Gi"}))
+                unit.best_fit(round.offers)
+
+        def mounting(name):
+            return {"volumes": [{"name": "data", "persistent": {"name": name}}]}
+
+        for fields in [lambda name: {}, mounting, lambda name: {"reservationAffinity": {"only": name}}]:
+            cluster = self.cluster(agents=3, cpus=4)
+            scheduler = Scripted(schedule)
+            cluster.start("mine", scheduler)
+            cluster.advance(3)
+            cluster.framework("holder", {"offerTimeout": "1h"})
+            cluster.advance(1)
+            cluster.apply(*(task(f"db{n}", **fields(f"db{n}")) for n in range(3)))
+            cluster.run_until(lambda: len(cluster.running) == 3, timeout=15)
+            self.assertEqual((sorted(cluster.running.values()), scheduler.refusals), (["a1", "a2", "a3"], []))
+
+    def test_a_gang_that_creates_an_object_spreads_beside_a_holder(self):
+        def schedule(round):
+            for unit in round.pending:
+                unit.create(Object.new("Volume", "data", {"size": "1Gi"}))
+                unit.best_fit(round.offers)
+
+        cluster = self.cluster(agents=3, cpus=4)
+        cluster.start("mine", Scripted(schedule))
+        cluster.advance(3)
+        cluster.framework("holder", {"offerTimeout": "1h"})
+        cluster.advance(1)
+        members = [{"name": str(n), "spec": spec()} for n in range(3)]
+        cluster.apply(Object.new("TaskGroup", "g", {"framework": "mine", "placement": "Spread", "tasks": members}))
+        cluster.run_until(lambda: len(cluster.running) == 3, timeout=15)
+        self.assertEqual(sorted(cluster.running.values()), ["a1", "a2", "a3"])
 
     def test_tasks_keep_to_their_reservation_affinity(self):
         cluster = self.cluster(agents=2)

@@ -23,6 +23,9 @@ const BINDING_WAIT: SignedDuration = SignedDuration::from_millis(250);
 /// A launch that rounds have repeated for this long waits for something that the scores do not show.
 const STUCK_AFTER: SignedDuration = SignedDuration::from_secs(2);
 
+/// The same for a launch that waits for an offer. Another framework may keep its own offer of the agent for 5 s.
+const OFFER_STUCK_AFTER: SignedDuration = SignedDuration::from_secs(10);
+
 /// A transaction takes no further unit once it has this many choices.
 const CHOICES_MAX: usize = 512;
 
@@ -54,7 +57,9 @@ impl DriverSession {
                 return !has_passed(WATCH_TIMEOUT, sent.at, now);
             }
             let is_explained = task.status.iter().any(|status| status.waiting.is_some());
+            let awaits_offer = sent.choice.as_ref().is_some_and(|choice| choice.as_offer);
             is_launch(sent.choice.as_ref())
+                && !awaits_offer
                 && !is_explained
                 && !has_passed(BINDING_WAIT, sent.at, now)
         })
@@ -102,14 +107,19 @@ impl DriverSession {
             let Some(choice) = stored_choice(task).filter(|choice| !choice.may_preempt) else {
                 continue;
             };
-            if !has_passed(STUCK_AFTER, sent.at, now) {
+            let (timeout, outcome) = if choice.as_offer {
+                (OFFER_STUCK_AFTER, "offered")
+            } else {
+                (STUCK_AFTER, "bound to")
+            };
+            if !has_passed(timeout, sent.at, now) {
                 kept.insert(task.name_any());
                 continue;
             }
             let status = task.status.as_ref();
             let explanation = status.and_then(|status| status.waiting.as_ref());
             let cause = explanation.map_or("it is not its turn", |waiting| &waiting.summary);
-            let text = format!("it was not bound to agent {}: {cause}", choice.agent);
+            let text = format!("it was not {outcome} agent {}: {cause}", choice.agent);
             let refusal = RefusalCause::CapacityHeld.because(text);
             stuck.push((task.name_any(), choice.agent.clone(), refusal));
         }
@@ -133,6 +143,7 @@ impl DriverSession {
                 agent,
                 pool: None,
                 may_preempt: true,
+                as_offer: false,
             });
             (task, choice)
         });
@@ -147,6 +158,7 @@ impl DriverSession {
                 agent: offer.spec().agent.clone(),
                 pool: Some(offer.spec().pool.clone()),
                 may_preempt: false,
+                as_offer: false,
             };
             let launches = offer.launches.extract_if(.., |launch| {
                 chosen_units.contains(&Arc::as_ptr(&launch.unit))
@@ -266,7 +278,10 @@ fn is_equivalent(decided: Option<&AgentChoice>, stored: Option<&AgentChoice>) ->
     };
     let is_same_pool =
         decided.pool.is_none() || stored.pool.is_none() || decided.pool == stored.pool;
-    decided.agent == stored.agent && is_same_pool && (stored.may_preempt || !decided.may_preempt)
+    decided.agent == stored.agent
+        && decided.as_offer == stored.as_offer
+        && is_same_pool
+        && (stored.may_preempt || !decided.may_preempt)
 }
 
 #[cfg(test)]

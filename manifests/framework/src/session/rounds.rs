@@ -53,7 +53,9 @@ impl DriverSession {
         self.forget_outdated(now);
         self.review_choices(scheduler, now);
 
-        let activity = Arc::new(RoundActivity::new(std::mem::take(&mut self.effort)));
+        let effort = std::mem::take(&mut self.effort);
+        let has_offers_on = !self.demand.wants_only_choices(now);
+        let activity = Arc::new(RoundActivity::new(effort, has_offers_on));
         let input = RoundInput {
             scores: Arc::clone(&scores),
             capacity: capacity.unwrap_or_default(),
@@ -73,7 +75,10 @@ impl DriverSession {
         demand.is_finished = decisions.is_finished;
         demand.needs_offers |= decisions.wants_offers || recorded.needs_offers;
 
-        let choices = Self::decided_choices(&mut offers, decisions.choices.take());
+        let mut choices = Self::decided_choices(&mut offers, decisions.choices.take());
+        for (task, request) in recorded.offer_requests {
+            choices.entry(task).or_insert(Some(request));
+        }
         let launched = offers.iter().flat_map(AgentOffer::launched);
         let accepted = BTreeSet::from_iter(launched.map(ResourceExt::name_any));
         // With the scores of all agents, the scheduler has seen everything that it could use an offer for.

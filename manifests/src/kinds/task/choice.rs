@@ -17,6 +17,10 @@ pub struct AgentChoice {
     /// only free capacity and unused offers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_preempt: bool,
+    /// If true, the allocator does not bind the task, but offers the agent to its framework. It is for a
+    /// launch that also creates objects, so Volumes and a Reservation that the task names need not exist yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_offer: bool,
 }
 
 /// The body of `POST .../tasks/NAME/choice`.

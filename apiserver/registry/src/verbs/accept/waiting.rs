@@ -96,6 +96,7 @@ impl MesosLaunches {
             agent: offer.agent.clone(),
             pool: Some(offer.pool.clone()),
             may_preempt: false,
+            as_offer: false,
         };
         let mut uids = BTreeSet::new();
         for (at, mut task) in self.waiting {

@@ -108,6 +108,9 @@ impl ChoiceFixture {
                 let body = &operation.body;
                 match operation.subresource.as_deref() {
                     Some("choice") => match body["choice"]["agent"].as_str() {
+                        Some(agent) if body["choice"]["asOffer"] == true => {
+                            format!("offer {agent} for {name}")
+                        }
                         Some(agent) => format!("{name} on {agent}"),
                         None => format!("withdraw {name}"),
                     },
@@ -252,6 +255,32 @@ fn a_launch_that_creates_something_turns_offers_on_until_none_is_needed() {
             ["suppressed true", "suppressed false", "", "suppressed true"]
         );
     }
+}
+
+#[test]
+fn a_launch_that_creates_an_object_asks_for_an_offer_of_its_best_agent() {
+    let mut fixture = ChoiceFixture::new(|round| {
+        for mut unit in std::mem::take(&mut round.pending) {
+            unit.create(Task::new("helper", TaskSpec::default()));
+            let prefers_n2 =
+                |_: &Task, offer: &AgentOffer| Some((offer.spec().agent == "n2").into());
+            unit.best_fit_by(&mut round.offers, prefers_n2).ok();
+        }
+    });
+    let free = [("n1", 4), ("n2", 4), ("n3", 4)];
+    fixture.pending("a b");
+    assert_eq!(fixture.step(0, "a b", &free), ["suppressed false"]);
+    fixture.offer("n3", 4);
+    assert_eq!(fixture.step(1, "a b", &free), ["offer n2 for a"]);
+
+    let request = json!({"agent": "n2", "pool": "p", "asOffer": true});
+    fixture.waiting("a", &request);
+    assert!(fixture.step(2, "a b", &free).is_empty());
+
+    // Without that agent, one that is offered is as good as any other.
+    let sent = fixture.step(2, "a b", &[("n1", 4), ("n3", 4)]);
+    assert_eq!(sent[0], "accept n3");
+    assert!(fixture.scheduler.refusals.is_empty());
 }
 
 #[test]
