@@ -9,12 +9,14 @@
 mod backoff;
 mod candidate;
 mod external_demands;
+mod idle_offers;
 mod messages;
 mod nomination;
 mod offer_victims;
 mod overtake;
 mod ready;
 mod rescind;
+mod search;
 mod successors;
 mod victim_policy;
 mod victim_search;
@@ -29,11 +31,10 @@ pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
 
 use crate::budgets::DisruptionBudgets;
-use crate::count_limits::blocking_quota;
 use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
-use crate::ledger::{Ledger, is_within};
+use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
@@ -41,11 +42,12 @@ use crate::soft_holds::StarvationHolds;
 use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 use backoff::{BACKOFF, FailedSearch};
+use idle_offers::next_to_take;
 use nomination::Nomination;
-use offer_victims::{SearchResult, UnitSearch, idle_guesses, next_to_take};
+use offer_victims::SearchResult;
 use successors::SuccessorHold;
 use victim_policy::enables_preemption;
-use victim_search::{Leaving, PreemptionPlan};
+use victim_search::PreemptionPlan;
 
 /// Minimum interval between passes, long enough for recent bindings and terminations to reach the
 /// cache.
@@ -58,9 +60,6 @@ const SEARCHES_MAX: usize = 16;
 /// Maximum number of victims being evicted at once. It is enough to free a rack, but small enough
 /// that a wrongly set priority can still be corrected.
 const VICTIMS_MAX: usize = 128;
-
-/// Maximum number of sizes that are tried for a placeholder whose size is a guess.
-const GUESSES_MAX: usize = 6;
 
 /// A nomination whose victims have terminated, so that the pending scheduling unit can now be
 /// placed.
@@ -301,125 +300,6 @@ impl Preemptor {
             }
         }
         true
-    }
-
-    /// Searches for the unit, and for a guess also for smaller ones. Returns the result, and its unit.
-    fn search_sizes<'a>(
-        &mut self,
-        context: &mut PreemptionContext<'a>,
-        pass: &mut PreemptionPass,
-        framework: &'a CachedFramework,
-        whole: SchedulingUnit,
-    ) -> (SearchResult, SchedulingUnit) {
-        let idle = idle_guesses(context, framework, &whole);
-        let mut last = (SearchResult::Failed(NoVictims::NotEnough), whole.clone());
-        // If too little may be evicted for a guess, a smaller offer may still be of use.
-        for unit in
-            std::iter::successors(Some(whole), SchedulingUnit::smaller_guess).take(GUESSES_MAX)
-        {
-            last = (
-                self.search_or_overtake(context, pass, framework, &unit),
-                unit,
-            );
-            if !matches!(last.0, SearchResult::Failed(NoVictims::NotEnough)) {
-                break;
-            }
-        }
-        if matches!(last.0, SearchResult::Plan(_)) {
-            return last;
-        }
-
-        for unit in idle.into_iter().take(GUESSES_MAX) {
-            let found = self.search(context, pass, framework, &unit, |search| {
-                let plan = search.rescind();
-                plan.map_or(
-                    SearchResult::Failed(NoVictims::NotEnabled),
-                    SearchResult::Plan,
-                )
-            });
-            if matches!(found, SearchResult::Plan(_)) {
-                return (found, unit);
-            }
-        }
-        last
-    }
-
-    /// Searches for victims in each pool that may be charged for the unit, until it finds some.
-    fn search<'a>(
-        &self,
-        context: &mut PreemptionContext<'a>,
-        pass: &mut PreemptionPass,
-        framework: &'a CachedFramework,
-        unit: &SchedulingUnit,
-        run: impl Fn(&mut UnitSearch<'_, 'a>) -> SearchResult,
-    ) -> SearchResult {
-        let cache = context.cache;
-        if blocking_quota(cache, &unit.tasks).is_some() {
-            return SearchResult::Failed(NoVictims::NotEnabled);
-        }
-        let total = context.ledger.total();
-        let pools = SchedulingQueue::candidate_pools(cache, context.shares, total, framework, unit);
-        let mut leaving = Leaving {
-            victims: self.victims().collect(),
-            holds: BTreeMap::new(),
-        };
-        for (key, hold) in &self.successors {
-            leaving.holds.entry(&hold.agent).or_default().push(key);
-        }
-        let mut failure = NoVictims::NotEnabled;
-        for pool in pools.iter().filter_map(|pool| cache.pools.get(pool)) {
-            let count = unit.running_count();
-            let more = |level: &str| count + self.starting_in(context, &framework.key, level);
-            if count > 0
-                && context
-                    .shares
-                    .exceeded_cap_after(&pool.name, more)
-                    .is_some()
-            {
-                continue;
-            }
-            let mut search = UnitSearch {
-                context,
-                budgets: &mut pass.budgets,
-                leaving: &leaving,
-                framework,
-                pool,
-                unit,
-                has_searched: false,
-            };
-            let found = run(&mut search);
-            pass.searches += usize::from(search.has_searched);
-            match found {
-                SearchResult::Failed(NoVictims::NotEnabled) => {}
-                SearchResult::Failed(reason) => failure = reason,
-                SearchResult::Plan(_) | SearchResult::FitsSoon => return found,
-            }
-        }
-        SearchResult::Failed(failure)
-    }
-
-    /// Returns how many tasks are about to start in the pool, because others were evicted for them. They count
-    /// against its cap. For an external framework, an offer stands for them once the victims are gone.
-    fn starting_in(
-        &self,
-        context: &PreemptionContext<'_>,
-        framework: &ObjectKey,
-        pool: &str,
-    ) -> usize {
-        let targets = self
-            .nominations
-            .values()
-            .map(|nomination| &nomination.target);
-        let nominated = targets
-            .filter(|target| !target.only_offers && is_within(&target.pool, pool))
-            .map(|target| target.unit.running_count());
-        let offered = context
-            .offers
-            .for_framework(framework)
-            .filter(|offer| offer.was_freed && offer.may_be_accepted())
-            .filter(|offer| is_within(&offer.pool, pool))
-            .map(|offer| offer.fitting.len());
-        nominated.chain(offered).sum()
     }
 
     /// Rescinds the offers, evicts the victims, each group in one write, and holds their capacity.

@@ -17,6 +17,7 @@ mod gang;
 mod grant;
 mod offer_sizes;
 mod revocable;
+mod target;
 mod turn;
 mod unattended;
 mod unit_offers;

@@ -9,9 +9,9 @@ use manifests::resources::{Ranges, Resources};
 
 use super::AllocationRound;
 use super::displace::ChosenAgent;
-use crate::ledger::{ChargeTarget, ResourceSource, is_within};
+use crate::ledger::ChargeTarget;
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectName};
-use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
+use crate::placement::{ColocatedRequest, HoldBypass};
 use crate::preempt::ReadyNomination;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 use crate::time::UnixMillis;
@@ -50,10 +50,10 @@ pub(super) struct BindContext<'a> {
     /// The scalars that the whole unit requests.
     pub(super) total: &'a Resources,
     /// The agents to consider. `None` means all.
-    candidates: Option<&'a BTreeSet<ObjectName>>,
+    pub(super) candidates: Option<&'a BTreeSet<ObjectName>>,
     pub(super) bypass: HoldBypass,
     /// Whether other pools' guarantees leave enough unreserved resources for the unit.
-    has_headroom: bool,
+    pub(super) has_headroom: bool,
     pub(super) cause: PlacementCause,
     /// Whether the placement only tests that the unit fits, and is undone.
     pub(super) is_trial: bool,
@@ -400,90 +400,6 @@ impl AllocationRound<'_> {
                 .pending_bindings
                 .forget(&mut self.allocator.accounts, &placed.key);
         }
-    }
-
-    /// Returns the best agent for the request, and the reservation to use, if any. Respects the
-    /// limits of pools with reservations, and other pools' guarantees.
-    fn find_target(
-        &self,
-        context: &BindContext<'_>,
-        request: &PlacementRequest<'_>,
-    ) -> Result<ChosenAgent, BindFailure> {
-        let best = self
-            .choose_agent(context, request, context.candidates)
-            .ok_or(BindFailure::Capacity)?;
-
-        // A pool's unused reservations count against its limit, so the best agent may exceed it.
-        // An agent that the pool has reserved exclusively adds nothing, so fall back to one.
-        let found = if self.is_within_limits(request, &best) {
-            best
-        } else {
-            self.find_exclusive(request).ok_or(BindFailure::Quota)?
-        };
-
-        // The unreserved capacity is owed to other pools' guarantees, so the unit must make do
-        // with a reservation.
-        if !context.has_headroom && self.takes_guarantees(request, &found.agent, &found.source) {
-            return Err(BindFailure::Quota);
-        }
-        Ok(found)
-    }
-
-    /// Whether this placement takes unreserved resources that other pools' guarantees need. It is
-    /// called only for a unit without headroom, so any placement outside a reservation counts.
-    /// Inside one, only the part that exceeds the reservation can.
-    fn takes_guarantees(
-        &self,
-        request: &PlacementRequest<'_>,
-        agent: &ObjectName,
-        source: &ResourceSource,
-    ) -> bool {
-        let ledger = self.allocator.ledger();
-        let shares = self.allocator.shares();
-        source.as_ref().is_none_or(|reservation| {
-            let beyond = (ledger.account(agent)).beyond_reservation(reservation, request.resources);
-            let excess = shares.withheld_excess(request.pool, ledger.free(), &beyond);
-            !excess.is_zero()
-        })
-    }
-
-    /// Whether the placement is within limits, counting the pool's unused reservations elsewhere.
-    fn is_within_limits(
-        &self,
-        request: &PlacementRequest<'_>,
-        ChosenAgent { agent, source, .. }: &ChosenAgent,
-    ) -> bool {
-        let ledger = self.allocator.ledger();
-        let shares = self.allocator.shares();
-        let reserved_for = ledger.account(agent).reserved_for(source);
-        let within = shares.within_limits_with_reserved(
-            ledger,
-            request.pool,
-            reserved_for,
-            request.resources,
-        );
-        within.is_ok()
-    }
-
-    /// Looks for an agent that is exclusively reserved for the request's pool or an ancestor. Such
-    /// an agent already counts against the pool's limits.
-    fn find_exclusive(&self, request: &PlacementRequest<'_>) -> Option<ChosenAgent> {
-        let reservations = self.cache.reservations.iter();
-        let exclusive = reservations.filter(|reservation| {
-            reservation.exclusive && is_within(request.pool, &reservation.pool)
-        });
-        let agents = exclusive.flat_map(|reservation| &reservation.status.agents);
-        let agents: BTreeSet<ObjectName> = agents.map(|agent| agent.as_str().into()).collect();
-        let found = choose(
-            self.cache,
-            &self.allocator.accounts.ledger,
-            request,
-            Some(&agents),
-            self.now,
-        );
-        found
-            .map(Into::into)
-            .filter(|found| self.is_within_limits(request, found))
     }
 
     /// Records the task's pending binding, and charges its resources and assigned ports.
