@@ -28,6 +28,8 @@ use super::api::BenchProgress;
 pub enum AllocatorBenchPart {
     /// The controllers alone, with a large cluster in memory.
     Memory,
+    /// The scores of all agents for an external scheduler, in memory.
+    Scores,
     /// Real servers, with simulated agents.
     Api,
 }
@@ -58,7 +60,11 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            parts: vec![AllocatorBenchPart::Memory, AllocatorBenchPart::Api],
+            parts: vec![
+                AllocatorBenchPart::Memory,
+                AllocatorBenchPart::Scores,
+                AllocatorBenchPart::Api,
+            ],
             agents: 50_000,
             frameworks: vec![200, 1_000, 6_000],
             pools: 3_000,
@@ -120,11 +126,13 @@ pub async fn run(options: &Options, progress: BenchProgress<'_>) -> TestResult<V
         measurements.extend(waiting::measure(options, progress)?);
         // The mode of a server that has just listed a large cluster.
         HeapMode::Fast.apply();
-        measurements.extend(scores::measure(options, progress)?);
         for frameworks in &options.frameworks {
             measurements.extend(cycles::measure(options, *frameworks, progress)?);
         }
         HeapMode::Compact.apply();
+    }
+    if options.parts.contains(&AllocatorBenchPart::Scores) {
+        measurements.extend(scores::measure(options, progress)?);
     }
     if options.parts.contains(&AllocatorBenchPart::Api) {
         for round in &options.rounds {
