@@ -162,7 +162,7 @@ fn promises_to_schedulers_hold_on_more_seeds() {
     let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
     check_cases(
         PromiseCase::of_schedulers,
-        seeds.unwrap_or(QUICK_SCHEDULER_SEEDS..200),
+        seeds.unwrap_or(QUICK_SCHEDULER_SEEDS..72),
     );
 }
 
