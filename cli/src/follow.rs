@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use client::edge::list_watch::{ListWatchSource, WatchEventStream};
 use client::list_watch::{Event, ListedPage};
-use client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher};
+use client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource};
 use futures::StreamExt;
 use serde_json::Value;
 
@@ -23,13 +23,11 @@ const PAGE_SIZE: &str = "500";
 
 /// A collection of objects, read through any of the servers of one cluster.
 #[derive(Debug)]
-pub(crate) struct FailoverCollection {
-    clusters: Vec<ClusterConnection>,
+pub(crate) struct FailoverCollection<S = JsonCollection> {
+    /// The collection on each server.
+    sources: Vec<S>,
     /// Index of the server in use, modulo the number of servers.
     current: AtomicUsize,
-    /// The collection's path, including selectors.
-    path: String,
-    accept: &'static str,
 }
 
 impl FailoverCollection {
@@ -40,22 +38,77 @@ impl FailoverCollection {
         path: String,
         accept: &'static str,
     ) -> ListWatcher<Self> {
+        let paths = std::iter::repeat(path);
+        Self::watcher(
+            clusters
+                .into_iter()
+                .zip(paths)
+                .map(|(cluster, path)| JsonCollection {
+                    cluster,
+                    path,
+                    accept,
+                }),
+        )
+    }
+}
+
+impl FailoverCollection<ObjectSource> {
+    /// Lists and watches `path`, which has no query. Yields the text of each object without its
+    /// managedFields, for collections that are too busy for JSON trees.
+    pub(crate) fn follow_text(clusters: &[ClusterConnection], path: &str) -> ListWatcher<Self> {
+        let clients = clusters.iter().map(ClusterConnection::client);
+        Self::watcher(clients.map(|client| ObjectSource::new(client, path.to_owned())))
+    }
+}
+
+impl<S: ListWatchSource> FailoverCollection<S> {
+    fn watcher(sources: impl Iterator<Item = S>) -> ListWatcher<Self> {
         let collection = Self {
-            clusters,
+            sources: sources.collect(),
             current: AtomicUsize::new(0),
-            path,
-            accept,
         };
         ListWatcher::new(collection, Backoff::constant(RETRY_INTERVAL_MS))
     }
 
-    /// Returns the server in use.
-    fn server(&self) -> &ClusterConnection {
-        &self.clusters[self.current.load(Ordering::Relaxed) % self.clusters.len()]
+    /// Returns the collection on the server in use.
+    fn source(&self) -> &S {
+        &self.sources[self.current.load(Ordering::Relaxed) % self.sources.len()]
     }
 }
 
-impl ListWatchSource for FailoverCollection {
+impl<S: ListWatchSource> ListWatchSource for FailoverCollection<S> {
+    type Item = S::Item;
+
+    fn name(&self) -> &str {
+        self.source().name()
+    }
+
+    async fn list(&self, token: Option<&str>) -> Result<ListedPage<S::Item>, ApiRequestError> {
+        let page = self.source().list(token).await;
+        if page.is_err() {
+            self.current.fetch_add(1, Ordering::Relaxed);
+        }
+        page
+    }
+
+    async fn watch(&self, version: &str) -> Result<WatchEventStream<S::Item>, ApiRequestError> {
+        let events = self.source().watch(version).await;
+        // Use another server for the next watch, in case this one hangs.
+        self.current.fetch_add(1, Ordering::Relaxed);
+        events
+    }
+}
+
+/// A collection on one server, whose objects or tables are read as JSON trees.
+#[derive(Debug)]
+pub(crate) struct JsonCollection {
+    cluster: ClusterConnection,
+    /// The collection's path, including selectors.
+    path: String,
+    accept: &'static str,
+}
+
+impl ListWatchSource for JsonCollection {
     type Item = Value;
 
     fn name(&self) -> &str {
@@ -66,11 +119,7 @@ impl ListWatchSource for FailoverCollection {
         let token = token.map(|token| ("continue", token));
         let pairs: Vec<_> = std::iter::once(("limit", PAGE_SIZE)).chain(token).collect();
         let request = CliRequest::get(with_query(&self.path, &pairs)).accept(self.accept);
-        let response = self.server().send(request).await;
-        if response.is_err() {
-            self.current.fetch_add(1, Ordering::Relaxed);
-        }
-        let mut list = response?.value;
+        let mut list = self.cluster.send(request).await?.value;
         let text = |name: &str| {
             list["metadata"][name]
                 .as_str()
@@ -99,9 +148,7 @@ impl ListWatchSource for FailoverCollection {
             ("timeoutSeconds", &seconds),
         ];
         let path = with_query(&self.path, &pairs);
-        let events = self.server().watch(&path, self.accept).await;
-        // Use another server for the next watch, in case this one hangs.
-        self.current.fetch_add(1, Ordering::Relaxed);
+        let events = self.cluster.watch(&path, self.accept).await;
         Ok(events?.map(|event| parse_watch_event(event?)).boxed())
     }
 }

@@ -72,7 +72,7 @@ impl ProgressDisplay {
         let (sender, updates) = feed::channel();
         let has_tasks = !goals.is_empty();
         if has_tasks {
-            feed::start(clusters.clone(), namespace.as_deref(), with_groups, &sender);
+            feed::start(&clusters, namespace.as_deref(), with_groups, &sender);
         }
         Self {
             tracker: ProgressTracker::new(goals),
@@ -271,8 +271,11 @@ impl ProgressDisplay {
     }
 
     fn draw(&mut self) {
-        let mut lines: Vec<_> = self.workloads.rows().collect();
-        let rows = self.tracker.rows(now_ms());
+        let Some(height) = self.screen.height() else {
+            return;
+        };
+        let mut lines: Vec<_> = self.workloads.rows().take(height).collect();
+        let rows: Vec<_> = self.tracker.rows(now_ms()).take(height).collect();
         if !rows.is_empty() {
             let mut grid = Grid::new(&["TASK", "STATE", "AGENT", "SINCE", ""]);
             rows.into_iter().for_each(|row| grid.add_row(row));

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{ListWatchUpdate, ListWatcher};
+use client::{ListWatchUpdate, ListWatcher, ObjectSource};
 use manifests::codec;
 use manifests::kinds::{Task, TaskGroup};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use why::Diagnosis;
 use why::workload::WorkloadView;
@@ -21,6 +20,8 @@ const BACKLOG: usize = 256;
 
 /// Timeout for looking up why a workload is delayed.
 const CAUSES_TIMEOUT: Duration = Duration::from_secs(10);
+
+type TextWatcher = ListWatcher<FailoverCollection<ObjectSource>>;
 
 /// An update from the watches.
 #[derive(Clone, Debug)]
@@ -54,7 +55,7 @@ pub(crate) fn channel() -> (Sender<ProgressUpdate>, Receiver<ProgressUpdate>) {
 /// Starts watching tasks, and optionally groups, in one namespace or all. Stops when the receiver
 /// is dropped.
 pub(crate) fn start(
-    clusters: Vec<ClusterConnection>,
+    clusters: &[ClusterConnection],
     namespace: Option<&str>,
     with_groups: bool,
     sender: &Sender<ProgressUpdate>,
@@ -64,10 +65,10 @@ pub(crate) fn start(
         None => format!("/apis/stoa.dev/v1/{plural}"),
     };
     if with_groups {
-        let follow = FailoverCollection::follow(clusters.clone(), path("taskgroups"), JSON);
+        let follow = FailoverCollection::follow_text(clusters, &path("taskgroups"));
         tokio::spawn(watch_groups(follow, sender.clone()));
     }
-    let follow = FailoverCollection::follow(clusters, path("tasks"), JSON);
+    let follow = FailoverCollection::follow_text(clusters, &path("tasks"));
     tokio::spawn(watch_tasks(follow, sender.clone()));
 }
 
@@ -120,7 +121,7 @@ pub(crate) async fn causes(cluster: &ClusterConnection, view: &WorkloadView) -> 
     why::lines(&causes.unwrap_or_default())
 }
 
-async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {
+async fn watch_tasks(mut watcher: TextWatcher, sender: Sender<ProgressUpdate>) {
     // The items of the list in progress, or `None` once it is complete.
     let mut listed = None;
     loop {
@@ -160,10 +161,7 @@ async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sende
     }
 }
 
-async fn watch_groups(
-    mut watcher: ListWatcher<FailoverCollection>,
-    sender: Sender<ProgressUpdate>,
-) {
+async fn watch_groups(mut watcher: TextWatcher, sender: Sender<ProgressUpdate>) {
     loop {
         let change = tokio::select! {
             change = watcher.next() => change,
@@ -189,8 +187,8 @@ async fn watch_groups(
     }
 }
 
-fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
-    codec::from_value(object)
+fn read<K: DeserializeOwned>(object: &[u8]) -> Option<K> {
+    codec::from_slice(object)
         .inspect_err(|error| tracing::debug!(%error, "cannot decode an object"))
         .ok()
 }

@@ -39,6 +39,11 @@ impl Screen {
         ignore_error(StdStream::Stdout.write_text(&format!("{text}\n")));
     }
 
+    /// Returns how many lines the terminal has, or `None` without a live display.
+    pub(super) fn height(&self) -> Option<usize> {
+        self.live.then(|| terminal_size().0)
+    }
+
     /// Replaces the previously drawn block with `lines`.
     pub(crate) fn draw(&mut self, lines: &[String]) {
         if !self.live {

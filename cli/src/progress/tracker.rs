@@ -4,7 +4,7 @@
 mod blocked;
 mod group;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated};
@@ -84,7 +84,7 @@ pub(crate) enum Event {
     /// A task was deleted.
     TaskDeleted(TrackedKey),
     /// A list has completed. Tasks that are not in it do not exist.
-    Listed(Vec<TrackedKey>),
+    Listed(BTreeSet<TrackedKey>),
     /// A group was added or updated.
     GroupUpdated(Box<TaskGroup>),
     /// A group was deleted.
@@ -150,8 +150,18 @@ impl TrackedTask {
             .any(|owner| owner.name == group.name)
     }
 
-    fn belongs_to(&self, group: &TrackedKey) -> bool {
-        self.group.as_ref().is_some_and(|(of, _)| of == group)
+    /// Returns when the pending reason is to be printed, if it is new.
+    fn explain_at_ms(&self) -> Option<u64> {
+        let seen = self.observed.as_ref()?;
+        let waits = seen.state == TaskState::Pending && !seen.pending_reason.is_empty();
+        (waits && self.printed_reason != seen.pending_reason)
+            .then_some(seen.since_ms + EXPLAIN_AFTER_MS)
+    }
+
+    /// Returns when the tentative result becomes final, if there is one.
+    fn trust_at_ms(&self) -> Option<u64> {
+        self.tentative_result.as_ref()?;
+        Some(self.observed.as_ref()?.since_ms + TRUST_STATUS_AFTER_MS)
     }
 
     fn update_result(&mut self, task: &Task, status: &TaskStatus) {
@@ -171,6 +181,10 @@ impl TrackedTask {
 pub(crate) struct ProgressTracker {
     entries: BTreeMap<TrackedKey, TrackedTask>,
     groups: BTreeMap<TrackedKey, TrackedGroup>,
+    /// The entries without a result.
+    open: BTreeSet<TrackedKey>,
+    /// When to look at an entry again. A timer may be outdated.
+    timers: BTreeSet<(u64, TrackedKey)>,
 }
 
 impl ProgressTracker {
@@ -195,6 +209,7 @@ impl ProgressTracker {
                 }
             }
         }
+        tracker.open = tracker.entries.keys().cloned().collect();
         tracker
     }
 
@@ -267,6 +282,15 @@ impl ProgressTracker {
             }
         });
         entry.observed = Some(seen);
+        if entry.result.is_some() {
+            self.open.remove(&key);
+        } else {
+            self.open.insert(key.clone());
+        }
+        for at_ms in entry.explain_at_ms().into_iter().chain(entry.trust_at_ms()) {
+            self.timers.insert((at_ms, key.clone()));
+        }
+
         if !was_blocked && let Some(unmet) = entry.blocking_dependency() {
             return Some(blocked::line(&key, unmet));
         }
@@ -278,6 +302,7 @@ impl ProgressTracker {
         if entry.result.is_some() || entry.observed.is_none() {
             return None;
         }
+        self.open.remove(key);
         entry.is_deleted = true;
         entry.result = Some(FinalResult::Failed(
             "was deleted before it finished".to_owned(),
@@ -288,9 +313,8 @@ impl ProgressTracker {
         })
     }
 
-    fn on_list(&mut self, present: &[TrackedKey]) -> Vec<ProgressLine> {
-        let absent = self.entries.keys().filter(|key| !present.contains(key));
-        let absent: Vec<TrackedKey> = absent.cloned().collect();
+    fn on_list(&mut self, present: &BTreeSet<TrackedKey>) -> Vec<ProgressLine> {
+        let absent: Vec<TrackedKey> = self.open.difference(present).cloned().collect();
         absent
             .iter()
             .filter_map(|key| self.on_task_delete(key))
@@ -300,45 +324,64 @@ impl ProgressTracker {
     /// Returns time-triggered lines: why tasks are pending, once per reason.
     pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<ProgressLine> {
         let mut lines = Vec::new();
-        for (key, entry) in &mut self.entries {
-            let Some(seen) = &entry.observed else {
-                continue;
-            };
-            let since_ms = now_ms.saturating_sub(seen.since_ms);
-            if since_ms >= TRUST_STATUS_AFTER_MS
-                && let Some(end) = entry.tentative_result.take()
-            {
-                entry.result = Some(end);
-            }
-            let waits = seen.state == TaskState::Pending && !seen.pending_reason.is_empty();
-            if since_ms >= EXPLAIN_AFTER_MS && waits && entry.printed_reason != seen.pending_reason
-            {
-                entry.printed_reason.clone_from(&seen.pending_reason);
-                lines.push(ProgressLine {
-                    text: format!("{key}  pending: {}", seen.pending_reason),
-                    persistent: false,
-                });
-            }
+        while let Some(key) = self.pop_timer(now_ms) {
+            lines.extend(self.on_timer(&key, now_ms));
         }
-        for (key, group) in &mut self.groups {
-            let members = self.entries.values().filter(|entry| entry.belongs_to(key));
-            let mut open = members.filter(|entry| entry.result.is_none()).peekable();
-            // Use the group's status for tasks that were never observed.
-            if open.peek().is_some() && open.all(|entry| entry.observed.is_none()) {
-                group.accept_reported_result(now_ms);
-            }
+        if !self.groups.is_empty() {
+            self.accept_group_results(now_ms);
         }
         lines
     }
 
+    fn pop_timer(&mut self, now_ms: u64) -> Option<TrackedKey> {
+        if self.timers.first()?.0 > now_ms {
+            return None;
+        }
+        Some(self.timers.pop_first()?.1)
+    }
+
+    fn on_timer(&mut self, key: &TrackedKey, now_ms: u64) -> Option<ProgressLine> {
+        let entry = self.entries.get_mut(key)?;
+        if entry.trust_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            entry.result = entry.tentative_result.take();
+            self.open.remove(key);
+        }
+        if entry.explain_at_ms()? > now_ms {
+            return None;
+        }
+
+        let reason = &entry.observed.as_ref()?.pending_reason;
+        entry.printed_reason.clone_from(reason);
+        Some(ProgressLine {
+            text: format!("{key}  pending: {reason}"),
+            persistent: false,
+        })
+    }
+
+    /// Uses the status of each group whose unfinished tasks were never observed.
+    fn accept_group_results(&mut self, now_ms: u64) {
+        let mut has_observed: BTreeMap<&TrackedKey, bool> = BTreeMap::new();
+        for entry in self.open.iter().map(|key| &self.entries[key]) {
+            if let Some((group, _)) = &entry.group {
+                *has_observed.entry(group).or_default() |= entry.observed.is_some();
+            }
+        }
+        for (key, has_observed) in has_observed {
+            if !has_observed && let Some(group) = self.groups.get_mut(key) {
+                group.accept_reported_result(now_ms);
+            }
+        }
+    }
+
     /// Returns the unfinished tasks of unfinished groups, and unfinished standalone tasks.
     fn unfinished_entries(&self) -> impl Iterator<Item = (&TrackedKey, &TrackedTask)> {
-        self.entries.iter().filter(|(_, entry)| {
+        let open = self.open.iter().map(|key| (key, &self.entries[key]));
+        open.filter(|(_, entry)| {
             let group = entry
                 .group
                 .as_ref()
                 .and_then(|(group, _)| self.groups.get(group));
-            entry.result.is_none() && !group.is_some_and(TrackedGroup::has_ended)
+            !group.is_some_and(TrackedGroup::has_ended)
         })
     }
 
@@ -399,8 +442,8 @@ impl ProgressTracker {
 
     /// Returns a row for each unfinished task: name, state, agent, time in that state, and pending
     /// reason.
-    pub(crate) fn rows(&self, now_ms: u64) -> Vec<Vec<String>> {
-        let rows = self.unfinished_entries().filter_map(|(key, entry)| {
+    pub(crate) fn rows(&self, now_ms: u64) -> impl Iterator<Item = Vec<String>> {
+        self.unfinished_entries().filter_map(move |(key, entry)| {
             let seen = entry.observed.as_ref()?;
             let since = now_ms.saturating_sub(seen.since_ms) / 100;
             let waits = if seen.state == TaskState::Pending {
@@ -415,8 +458,7 @@ impl ProgressTracker {
                 format!("{}.{}s", since / 10, since % 10),
                 waits,
             ])
-        });
-        rows.collect()
+        })
     }
 }
 

@@ -90,7 +90,7 @@ fn permanent_failure_reports_its_reason() {
     assert!(!board.is_done(), "u has not been seen");
     board.observe(task("u", TaskState::Running, 0, RestartPolicy::Never), 0);
     assert_eq!(
-        texts(board.observe(Event::Listed(vec![key("t")]), 1)),
+        texts(board.observe(Event::Listed([key("t")].into()), 1)),
         ["task/u  was deleted"]
     );
     let failures = board.failures();
@@ -109,7 +109,7 @@ fn pending_reason_is_printed_once_after_a_delay() {
     assert_eq!(texts(board.tick(4_000)), ["task/t  pending: no agents"]);
     assert!(board.tick(5_000).is_empty());
     assert_eq!(
-        board.rows(5_000)[0],
+        board.rows(5_000).next().unwrap(),
         ["task/t", "Pending", "", "4.0s", "no agents"]
     );
     assert_eq!(board.unfinished(), ["task/t is Pending: no agents"]);
@@ -262,4 +262,18 @@ fn the_group_status_covers_missing_tasks() {
     let mut board = follow("1");
     board.observe(Event::GroupDeleted(key("g")), 0);
     assert!(board.is_done() && board.failures().len() == 1);
+}
+
+#[test]
+fn a_task_that_runs_again_is_awaited_and_explained_again() {
+    let mut board = tracker_for(&["t"]);
+    let never = RestartPolicy::Never;
+    board.observe(task("t", TaskState::Pending, 0, never), 0);
+    board.observe(task("t", TaskState::Finished, 0, never), 1_000);
+    assert!(board.is_done());
+
+    board.observe(task("t", TaskState::Pending, 1, never), 2_000);
+    assert!(!board.is_done());
+    assert!(board.tick(4_000).is_empty(), "the first wait is over");
+    assert_eq!(texts(board.tick(5_000)), ["task/t  pending: no agents"]);
 }
