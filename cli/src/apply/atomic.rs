@@ -96,12 +96,13 @@ pub(super) fn webhook_warnings(applied: &[Applied]) -> Vec<String> {
 /// Creates all of `new` in one transaction. Returns `None` if that did not succeed.
 pub(super) async fn try_create(
     cluster: &ClusterConnection,
-    new: &[PreparedObject],
+    new: impl IntoIterator<Item = &PreparedObject>,
     options: Options,
 ) -> Option<Vec<Applied>> {
-    let plan = new.iter();
-    let plan = plan.map(|one| plan_create(one, one.merged(None)));
-    let plan: Vec<_> = plan.collect();
+    let mut plan = Vec::new();
+    for one in new {
+        plan.push(plan_create(one, one.merged(None)));
+    }
     let transaction = Transaction::new(Vec::new(), operations(&plan));
     match send(
         cluster,

@@ -2,8 +2,8 @@
 //! manifests. They are created in one transaction, which is ordered and needs one round trip. All
 //! other writes are concurrent, because admission reads none of them for another.
 //!
-//! Each write follows a linearizable read of its object, so its replica has the earlier batches even
-//! if another replica took them.
+//! Each write follows a linearizable read, so its replica has the earlier batches even if another
+//! replica took them.
 
 use futures::StreamExt;
 
@@ -17,6 +17,10 @@ pub(super) async fn apply(
     batch: Vec<CliResult<PreparedObject>>,
     options: Options,
 ) -> Vec<CliResult<Applied>> {
+    if let Some(created) = try_create_all(cluster, &batch, options).await {
+        return created.into_iter().map(Ok).collect();
+    }
+
     let steps = futures::stream::iter(batch)
         .map(|ready| apply_or_defer(cluster, ready, options))
         .buffered(CONCURRENCY);
@@ -36,6 +40,26 @@ pub(super) async fn apply(
     results
         .filter_map(|result| result.or_else(|| created.next()))
         .collect()
+}
+
+/// Creates a batch of tasks and groups whose first one is new, without a read of each. Returns `None`
+/// for any other batch, or if the transaction fails, as it does if another of them exists.
+async fn try_create_all(
+    cluster: &ClusterConnection,
+    batch: &[CliResult<PreparedObject>],
+    options: Options,
+) -> Option<Vec<Applied>> {
+    if batch.len() < 2 || options.server_side || options.dry_run {
+        return None;
+    }
+    let queued = batch
+        .iter()
+        .map(|ready| ready.as_ref().ok().filter(|ready| ready.is_queued()));
+    let queued: Vec<&PreparedObject> = queued.collect::<Option<_>>()?;
+    if single::read_live(cluster, queued[0]).await.ok()?.is_some() {
+        return None;
+    }
+    atomic::try_create(cluster, queued, options).await
 }
 
 /// The state of an object after the concurrent requests.

@@ -89,6 +89,17 @@ fn tasks_are_queued_in_the_order_of_the_file() {
     eventually(dir, "get tasks", "g-a");
     assert_eq!(names_by(dir, "queuedAt"), expected);
     eventually(dir, "why task/z148", "2nd of 215");
+    // The first task of this batch is new, and the second is not.
+    let file = [
+        task("b", TOO_LARGE),
+        task("c", TOO_LARGE),
+        task("a", TOO_LARGE),
+    ]
+    .concat();
+    let output = succeed(dir, "apply -f -", &file)
+        .out
+        .replace("task.stoa.dev/", "");
+    assert_eq!(output, "b created\nc unchanged\na created\n");
     rules_apply_to_the_objects_after_them(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
