@@ -26,9 +26,6 @@ const BYTES_MAX: usize = 64 << 10;
 
 const SHELLS: &str = "sh bash dash ash ksh zsh csh tcsh";
 
-/// Runs a script without `#!`, as its author's shell would.
-const DEFAULT_INTERPRETER: &str = r#""`command -v bash || echo /bin/sh`""#;
-
 /// File name extensions of scripts that a shell would misread, and their interpreters.
 const INTERPRETERS: [(&str, &str); 4] = [
     ("py", "python3"),
@@ -137,7 +134,8 @@ fn decode(bytes: &[u8]) -> Result<String, &'static str> {
 
 fn needs_of(interpreter: &str, text: &str) -> ScriptNeeds {
     let words = Vec::from_iter(interpreter.split([' ', '\'']));
-    if !words.iter().any(|word| is_in(SHELLS, base_name(word))) {
+    let names_shell = words.iter().any(|word| is_in(SHELLS, base_name(word)));
+    if !names_shell && interpreter != loader::DEFAULT_SHELL {
         return ScriptNeeds::of_other_language(text);
     }
     let is_login = words
@@ -160,7 +158,7 @@ fn interpreter(name: &str, text: &str) -> String {
             .iter()
             .find(|(it, _)| extension.eq_ignore_ascii_case(it));
         return known
-            .map_or(DEFAULT_INTERPRETER, |(_, program)| *program)
+            .map_or(loader::DEFAULT_SHELL, |(_, program)| *program)
             .to_owned();
     };
     // As in Linux, all that follows the program is one argument.

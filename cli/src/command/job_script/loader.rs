@@ -7,6 +7,12 @@ const START: &str = include_str!("start.sh");
 
 const COPY_OUTPUT: &str = include_str!("copy_output.sh");
 
+/// The interpreter of a script without `#!`: bash if the host has it, as its author's shell would be.
+pub(super) const DEFAULT_SHELL: &str = "$stoa_shell";
+
+/// A command substitution would cost a process.
+const FIND_SHELL: &str = "stoa_shell=bash; command -v bash >/dev/null || stoa_shell=/bin/sh";
+
 /// Slurm pads a number in a file name to at most this many digits.
 const PADDING_MAX: usize = 10;
 
@@ -19,6 +25,9 @@ pub(super) fn program(interpreter: &str, tmp_variables: &[&str], files: &OutputF
         ));
     }
 
+    if interpreter == DEFAULT_SHELL {
+        lines.push(FIND_SHELL.to_owned());
+    }
     let command = format!(r#"{interpreter} "$stoa_script" "$@""#);
     let output = files.output.as_deref().and_then(file_word);
     // As in Slurm, standard error goes to the output's file unless it has its own.

@@ -15,6 +15,13 @@ stoa_id=$((0x${stoa_uid%%-*}${stoa_uid##*-???????} + 1000000000000000))
 # Programs connect to the names in the node list, and an agent's name need not resolve.
 read -r stoa_host 2>/dev/null </proc/sys/kernel/hostname
 
+# `id` costs as much as a short script. Root's name needs no lookup, if it is on the first line.
+[ "$USER" ] || {
+  while read -r stoa_key _ stoa_euid _; do [ "$stoa_key" = Uid: ] && break; done </proc/self/status
+  IFS=: read -r stoa_user _ stoa_key _ </etc/passwd
+  [ "$stoa_euid:$stoa_key" = 0:0 ] && export USER="$stoa_user"
+} 2>/dev/null
+
 # These are defaults, so that -e overrides each.
 set -a
 if [ "$STOA_ARRAY_UID" ]; then

@@ -261,3 +261,15 @@ fn the_file_has_what_a_trap_prints() {
     assert_eq!(child.wait().unwrap().code(), Some(9));
     assert_eq!(read(dir.path(), "o"), "ready\nsaved\n");
 }
+
+#[test]
+fn a_script_gets_its_users_name_and_bash_if_there_is_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = br#"[ "$(printenv USER)" = "$(id -un)" ] && [ "$BASH" = "$(command -v bash)" ]"#;
+    let output = loader_in(dir.path(), script).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let mut without_bash = loader_in(dir.path(), b"echo ran");
+    let output = without_bash.env("PATH", dir.path()).output().unwrap();
+    assert_eq!(output.stdout, b"ran\n");
+}
