@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
@@ -14,10 +14,15 @@ use crate::pods;
 /// Most finished Pods that are kept, as in Kubernetes.
 const FINISHED_MAX: usize = 12_500;
 
+/// The interval between plans that are not full. At the limit, each Pod that finishes would otherwise
+/// cost a transaction.
+const BATCH_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
+
 /// Has one key for the whole cluster.
 #[derive(Debug, Default)]
 pub(crate) struct FinishedPodCollector {
     finished: BTreeSet<(Timestamp, NamespacedName)>,
+    next_batch_at: Option<Timestamp>,
 }
 
 impl WorkloadController for FinishedPodCollector {
@@ -47,6 +52,14 @@ impl WorkloadController for FinishedPodCollector {
     fn reconcile(&mut self, _key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
         let excess = self.finished.len().saturating_sub(FINISHED_MAX);
+        if excess < BATCH_MAX
+            && let Some(at) = self.next_batch_at.filter(|at| context.now < *at)
+        {
+            plan.requeue(at);
+            return plan;
+        }
+
+        self.next_batch_at = (excess > 0).then(|| context.now + BATCH_INTERVAL);
         let oldest = self.finished.iter().take(excess.min(BATCH_MAX));
         oldest
             .filter_map(|(_, key)| context.cache.pods.get(key))
@@ -79,5 +92,14 @@ mod tests {
         let plan = fixture.reconcile("");
         let deleted: Vec<_> = plan.operations.iter().map(|it| &it.target.name).collect();
         assert_eq!(deleted, ["z-oldest"]);
+
+        fixture.remove("pods", "z-oldest");
+        for name in ["a", "b"] {
+            fixture.put("pods", pod(name, "Succeeded", 2023));
+        }
+        let plan = fixture.reconcile("");
+        assert!(plan.is_empty());
+        fixture.now = plan.requeue_at.unwrap();
+        assert_eq!(fixture.reconcile("").operations.len(), 2);
     }
 }
