@@ -10,11 +10,14 @@ mod gang;
 mod indexes;
 mod new_pods;
 mod progress;
+mod running;
 mod sync;
 #[cfg(test)]
 mod tests;
 mod time_limits;
 mod tracking;
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
@@ -24,10 +27,11 @@ use manifests::workload::JobCancellation;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::controller::{SyncContext, WorkloadController};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{OwnerSelectors, claim};
+use crate::ownership::{OwnerSelectors, claim_among};
 use crate::plan::WritePlan;
+use running::RunningJob;
 pub(crate) use tracking::UntrackedPodController;
 
 /// The value of `spec.managedBy` that names this controller.
@@ -36,6 +40,7 @@ const MANAGER: &str = "kubernetes.io/job-controller";
 #[derive(Debug, Default)]
 pub(crate) struct JobController {
     selectors: OwnerSelectors<Job>,
+    running: BTreeMap<NamespacedName, RunningJob>,
 }
 
 impl WorkloadController for JobController {
@@ -51,8 +56,16 @@ impl WorkloadController for JobController {
     ) {
         if let ObjectChange::Job(job) = change {
             self.selectors.update(job, selector);
+            // A user's change must not wait for the end of a batch.
+            if job.differs(|it| (&it.spec, &it.metadata.annotations, it.is_terminating())) {
+                self.running.remove(&job.latest().key());
+            }
             queue.push(job.latest().key());
         } else if let ObjectChange::Pod(pod) = change {
+            let owner = pod.latest().controller_key::<Job>();
+            if let Some(running) = owner.and_then(|key| self.running.get_mut(&key)) {
+                running.on_pod_change(pod.latest().key());
+            }
             self.selectors.queue_owners(pod, queue);
         }
     }
@@ -63,6 +76,7 @@ impl WorkloadController for JobController {
             return WritePlan::default();
         };
         if is_finished(job) {
+            self.running.remove(key);
             return expire(job, context).unwrap_or_default();
         }
         // A cancelled Job must end now, and creates no Pods.
@@ -70,10 +84,28 @@ impl WorkloadController for JobController {
         if !is_managed(job) || (dependency::job_awaits_parents(job) && !is_cancelled) {
             return WritePlan::default();
         }
-        match claim(job, &selector(job), &context.cache.pods) {
-            Ok(pods) => sync::reconcile(job, spec, &pods, context),
-            Err(plan) => plan,
+
+        let running = self.running.entry(key.clone());
+        let running = running.or_insert_with(|| RunningJob::new(job, context.cache));
+        let pods = running.pods(job, context.cache);
+        let pods = match claim_among(job, &selector(job), &context.cache.pods, pods, |_| true) {
+            Ok(pods) => pods,
+            Err(plan) => return plan,
+        };
+        running.forget_counted(spec, &pods);
+        // The queue forgets a rejection after an empty plan, and with it how many Pods a quota admits.
+        let is_retry = context.failure.is_some() || context.creates_max < BATCH_MAX;
+        if !is_retry && let Some(end) = running.batch_end(job, &pods, context.now) {
+            let mut plan = WritePlan::default();
+            plan.requeue(end);
+            return plan;
         }
+
+        let plan = sync::reconcile(job, spec, &pods, context);
+        if !plan.is_empty() {
+            running.on_write(context.now);
+        }
+        plan
     }
 }
 

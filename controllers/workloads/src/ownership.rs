@@ -16,29 +16,31 @@ use crate::plan::WritePlan;
 #[derive(Debug, Default)]
 pub(crate) struct OwnerSelectors<O>(SelectorIndex<NamespacedName>, PhantomData<O>);
 
-/// Returns the objects that `owner` controls.
+/// Returns the objects that `owner` controls. `is_child` may choose them by more than their labels.
 ///
 /// # Errors
 /// The plan that must be applied first, if there are orphans that match the selector, or children
 /// that no longer match it. An owner that is being deleted adopts and releases nothing.
-pub(crate) fn claim<'a, K: ApiObject>(
-    owner: &impl ApiObject,
-    selector: &LabelSelector,
-    store: &'a KindStore<K>,
-) -> Result<Vec<&'a K>, WritePlan> {
-    claim_if(owner, selector, store, |_| true)
-}
-
-/// Like [`claim`], for an owner that chooses its children by more than their labels.
 pub(crate) fn claim_if<'a, K: ApiObject>(
     owner: &impl ApiObject,
     selector: &LabelSelector,
     store: &'a KindStore<K>,
     is_child: impl Fn(&K) -> bool,
 ) -> Result<Vec<&'a K>, WritePlan> {
-    let matches = |object: &&K| matches_labels(selector, object.labels()) && is_child(object);
     let children = store.controlled_by(owner.namespace(), owner.uid());
-    let (children, strays): (Vec<_>, Vec<_>) = children.partition(matches);
+    claim_among(owner, selector, store, children, is_child)
+}
+
+/// Like [`claim_if`], for an owner that needs only these of the objects that it controls.
+pub(crate) fn claim_among<'a, K: ApiObject>(
+    owner: &impl ApiObject,
+    selector: &LabelSelector,
+    store: &'a KindStore<K>,
+    children: impl IntoIterator<Item = &'a K>,
+    is_child: impl Fn(&K) -> bool,
+) -> Result<Vec<&'a K>, WritePlan> {
+    let matches = |object: &&K| matches_labels(selector, object.labels()) && is_child(object);
+    let (children, strays): (Vec<_>, Vec<_>) = children.into_iter().partition(matches);
     if owner.is_terminating() {
         return Ok(children);
     }

@@ -4,10 +4,12 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
 
 use super::after_seconds;
 use super::indexes::annotated_number;
 use super::progress::JobProgress;
+use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::pods;
@@ -23,17 +25,22 @@ const MAX_S: i64 = 600;
 /// Returns when the Job may create Pods again. A Pod that was deleted causes no delay, and
 /// neither does one that failed before the Job was rerun.
 pub(super) fn job_backoff_end(
+    job: &Job,
+    cache: &WorkloadCache,
     progress: &JobProgress<'_>,
     rerun_at: Option<Timestamp>,
 ) -> Option<Timestamp> {
-    let ended = |phase: &'static str| {
-        let kept = progress.all.iter().filter(|pod| !pod.is_terminating());
-        kept.filter(move |pod| pods::phase(pod) == phase)
-    };
-    let last_success = ended("Succeeded").map(|pod| finished_at(pod)).max();
-    let since = last_success.max(rerun_at);
-    let failed = || ended("Failed").filter(|pod| Some(finished_at(pod)) > since);
-    let last_failure = failed().map(|pod| finished_at(pod)).max()?;
+    let is_kept = |pod: &CachedPod, phase| pods::phase(pod) == phase && !pod.is_terminating();
+    let all_failed = || progress.all.iter().filter(|pod| is_kept(pod, "Failed"));
+    let last_failure = all_failed().map(|pod| finished_at(pod)).max()?;
+    let own = cache.pods.controlled_by(job.namespace(), job.uid());
+    let succeeded = own.filter(|pod| is_kept(pod, "Succeeded"));
+    let since = succeeded.map(finished_at).max().max(rerun_at);
+    if Some(last_failure) <= since {
+        return None;
+    }
+
+    let failed = || all_failed().filter(|pod| Some(finished_at(pod)) > since);
     let failures = if progress.fails_as_gang() {
         // One transaction creates a gang, so its Pods have one creation time.
         BTreeSet::from_iter(failed().map(|pod| pod.created())).len()

@@ -20,6 +20,7 @@ pub(super) struct JobProgress<'a> {
     pub spec: &'a JobSpec,
     pub is_gang: bool,
     pub is_array: bool,
+    /// It may lack the Pods that have finished and are counted.
     pub all: &'a [&'a CachedPod],
     pub active: Vec<&'a CachedPod>,
     /// The Pods that are being deleted and may still run.

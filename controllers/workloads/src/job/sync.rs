@@ -244,7 +244,8 @@ impl<'a> JobSync<'a> {
         let is_per_index = progress.spec.backoff_limit_per_index.is_some();
         let started = self.status.start_time.as_ref().map(|at| at.0);
         let rerun_at = self.job.annotation(RERUN_ANNOTATION).and(started);
-        if !is_per_index && !self.is_due(job_backoff_end(progress, rerun_at)) {
+        let cache = self.context.cache;
+        if !is_per_index && !self.is_due(job_backoff_end(self.job, cache, progress, rerun_at)) {
             return Vec::new();
         }
         if !progress.is_indexed() {

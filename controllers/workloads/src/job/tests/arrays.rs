@@ -30,3 +30,55 @@ fn a_rerun_starts_without_the_backoff_of_earlier_failures() {
     job.wait(1);
     assert_eq!(job.counts(), [1, 0, 0, 0]);
 }
+
+/// Returns an array that has one running Pod, and five that wait for capacity.
+fn backlogged() -> JobFixture {
+    let mut job = indexed(20, 6, &json!({ "backoffLimitPerIndex": 0 }));
+    job.settle();
+    job.pod("j-0-")["status"] = json!({ "phase": "Running", "startTime": job.inner.now });
+    job
+}
+
+#[test]
+fn successes_are_counted_together_while_more_pods_wait() {
+    let mut job = backlogged();
+    job.exit("j-0-", 0);
+    let plan = job.exit("j-1-", 0);
+    assert_eq!(job.counts(), [6, 0, 0, 0]);
+    job.inner.now = plan.requeue_at.unwrap();
+    job.settle();
+    assert_eq!(job.counts(), [6, 0, 2, 0]);
+
+    for prefix in ["j-2-", "j-3-", "j-4-"] {
+        job.exit(prefix, 0);
+    }
+    assert_eq!(job.counts(), [6, 0, 5, 0], "half of the Pods have ended");
+}
+
+#[test]
+fn a_failure_a_retry_and_a_users_change_wait_for_no_batch() {
+    let mut job = backlogged();
+    job.exit("j-0-", 1);
+    assert_eq!(job.counts(), [6, 0, 0, 1]);
+
+    let mut job = backlogged();
+    job.inner.creates_max = 2;
+    job.exit("j-0-", 0);
+    assert_eq!(job.counts(), [6, 0, 1, 0]);
+
+    let mut job = backlogged();
+    job.job["spec"]["suspend"] = json!(true);
+    job.settle();
+    assert_eq!(job.counts()[0], 0);
+}
+
+#[test]
+fn a_counted_pod_is_still_released_when_its_labels_change() {
+    let mut job = indexed(2, 1, &json!({}));
+    job.settle();
+    let name = job.live("j-0-").remove(0);
+    job.exit("j-0-", 0);
+    job.pods.get_mut(&name).unwrap()["metadata"]["labels"] = json!({});
+    job.settle();
+    assert_eq!(job.pods[&name]["metadata"]["ownerReferences"], json!([]));
+}
