@@ -77,6 +77,8 @@ pub(crate) struct Explainer {
     scan: Option<(ClassKey, AgentScan)>,
     /// Tasks with an explanation write in flight.
     in_flight: BTreeSet<ObjectKey>,
+    /// The frameworks of which a pending Pod has just been bound, and when.
+    last_bindings: HashMap<ObjectKey, UnixMillis>,
     for_placeholders: bool,
     /// The new explanations of the first class of each external framework or reservation.
     of_owners: Vec<(ObjectKey, Arc<Explanation>)>,
@@ -180,7 +182,13 @@ impl Explainer {
         let waits = delta.new.is_some() && task.is_pending();
         if !waits {
             self.changes += 1;
+            if task.pod.is_some() && task.agent.is_some() && self.tasks.contains_key(&task.key) {
+                self.last_bindings.insert(task.framework.clone(), now);
+            }
             self.forget(&task.key);
+            if self.tasks.is_empty() {
+                self.last_bindings.clear();
+            }
             return;
         }
         // A new or changed pending task affects only the other members of its group.
@@ -258,6 +266,7 @@ impl Explainer {
             queue,
             now,
         };
+        self.last_bindings.retain(|_, at| now < *at + INITIAL_DELAY);
         let records = self.visit(view);
         self.recompute(view);
         let mut writes = Vec::new();
@@ -286,6 +295,14 @@ impl Explainer {
         let now = view.now;
         let wait = self.tasks.get_mut(key)?;
         wait.at = None;
+        // An array of short Pods always has some that wait for a moment. To explain them would add
+        // three writes to each, and make bindings conflict. So we wait while their queue advances.
+        let bound_at = self.last_bindings.get(&task.framework);
+        let is_advancing = bound_at.is_some_and(|at| *at > wait.since);
+        if is_advancing && wait.class_key.is_none() && now < wait.since + EVENT_DELAY {
+            self.schedule_visit(key, now + INITIAL_DELAY);
+            return None;
+        }
         let (framework, class) = match view.queue.position(key) {
             Some(QueuePosition::Queued { framework, class }) => (framework, class),
             Some(QueuePosition::Parked(until)) => {

@@ -203,3 +203,25 @@ fn each_task_is_updated_once_and_again_when_the_reason_changes() {
     assert!(!fixture.allocator.ledger().account(&"n1".into()).is_open());
     assert_eq!(fixture.run_until_idle(), 300);
 }
+
+#[test]
+fn a_pod_is_explained_late_while_its_queue_advances() {
+    for (bindings, explained_after_ms) in [(0, 300), (4, 1_500), (20, 3_000)] {
+        let mut fixture = ExplainerFixture::new();
+        let start = fixture.now;
+        fixture.add_pending_tasks(30, None);
+        for number in 0.. {
+            fixture.now += Span::from_ms(300);
+            if number < bindings {
+                let spec = json!({ "framework": "f", "agent": "n", "pod": { "uid": "u" } });
+                let mut task = manifest("Task", &spec);
+                task["status"] = json!({ "state": "Staging" });
+                fixture.observe("tasks", &format!("t-{number}"), task);
+            }
+            if !fixture.run_pass().0.is_empty() || number == 20 {
+                break;
+            }
+        }
+        assert_eq!(fixture.now, start + Span::from_ms(explained_after_ms));
+    }
+}
