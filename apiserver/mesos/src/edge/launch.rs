@@ -48,11 +48,17 @@ impl SchedulerCallContext<'_> {
         if operations.is_empty() {
             return self.decline(&offers, refuse_seconds).await;
         }
+        let mut known = Vec::new();
         self.stream.update_session(|session| {
+            known.extend(
+                offers
+                    .iter()
+                    .map(|name| session.outstanding_offer(name).cloned()),
+            );
             session.resolve_offers(offers.iter().map(String::as_str));
             None
         });
-        let mut specs = match self.outstanding_offers(&offers).await? {
+        let mut specs = match self.outstanding_offers(&offers, known).await? {
             Ok(specs) => specs,
             Err(reason) => {
                 self.report_invalid_offers(&operations, &reason);
@@ -192,25 +198,28 @@ impl SchedulerCallContext<'_> {
         Ok(Some(AcceptSubmission { writes, acceptance }))
     }
 
-    /// Returns the offers if all are outstanding and for the same role.
+    /// Returns the offers if all are outstanding and for the same role. `known` has the session's copy of
+    /// each. It saves a round trip to the leader, and the transaction fails if its offer has ended.
     async fn outstanding_offers(
         &self,
         offers: &[String],
+        known: Vec<Option<OfferSpec>>,
     ) -> kube::Result<Result<Vec<OfferSpec>, String>> {
         let api: Api<Offer> = Api::namespaced(self.caller.client.clone(), &self.caller.namespace);
         let mut specs: Vec<OfferSpec> = Vec::new();
         // Concurrent reads share one round trip to the leader.
-        let read = |name: String| {
+        let read = |(name, known): (String, Option<OfferSpec>)| {
             let api = &api;
             async move {
-                if names::is_object_name(&name) {
-                    api.get_opt(&name).await
-                } else {
-                    Ok(None)
+                if known.is_some() || !names::is_object_name(&name) {
+                    return Ok(known);
                 }
+                let offer = api.get_opt(&name).await;
+                offer.map(|offer| Some(offer?.spec))
             }
         };
         let mut reads = stream::iter(offers.to_vec())
+            .zip(stream::iter(known))
             .map(read)
             .buffered(CONCURRENCY);
         for (n, name) in offers.iter().enumerate() {
@@ -218,17 +227,16 @@ impl SchedulerCallContext<'_> {
                 return Ok(Err(format!("Duplicate offer {name} in offer list")));
             }
             let found = reads.try_next().await?.flatten();
-            let Some(offer) = found.filter(|offer| offer.spec.framework == self.stream.framework)
-            else {
+            let Some(spec) = found.filter(|spec| spec.framework == self.stream.framework) else {
                 return Ok(Err(format!("Offer {name} is no longer valid")));
             };
             if let Some(first) = specs.first()
-                && first.pool != offer.spec.pool
+                && first.pool != spec.pool
             {
                 let reason = "Offers must be allocated to one role";
                 return Ok(Err(reason.to_owned()));
             }
-            specs.push(offer.spec);
+            specs.push(spec);
         }
         if specs.is_empty() {
             return Ok(Err("No offers specified".to_owned()));

@@ -13,7 +13,7 @@ mod task_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Framework, Offer, OfferPhase};
+use manifests::kinds::{Framework, Offer, OfferPhase, OfferSpec};
 use manifests::lifecycle::TaskState;
 use mesos::message::{FrameworkInfo, MesosTaskStatus};
 use mesos::status::FrameworkCapabilities;
@@ -97,7 +97,7 @@ pub(crate) struct SchedulerSession {
     /// The names of the failed tasks, by task group. Groups without a failed task have no entry.
     failed_by_group: BTreeMap<String, BTreeSet<String>>,
     /// Offers that were sent and not yet accepted or declined.
-    offers: BTreeSet<String>,
+    offers: BTreeMap<String, OfferSpec>,
     /// Offers that the framework has accepted or declined. No RESCIND event is sent when these
     /// offers are removed.
     resolved_offers: BTreeSet<String>,
@@ -174,7 +174,7 @@ impl SchedulerSession {
             executors_by_agent: BTreeMap::new(),
             planned_executors: BTreeMap::new(),
             failed_by_group: BTreeMap::new(),
-            offers: BTreeSet::new(),
+            offers: BTreeMap::new(),
             resolved_offers: BTreeSet::new(),
             inverse_offers: inverse::InverseOffers::default(),
             operations: Vec::new(),
@@ -283,7 +283,12 @@ impl SchedulerSession {
             self.note_launched_executors(offer);
             return self.on_offer_removed(&name);
         }
-        if self.resolved_offers.contains(&name) || !self.offers.insert(name.clone()) {
+        if self.resolved_offers.contains(&name)
+            || self
+                .offers
+                .insert(name.clone(), offer.spec.clone())
+                .is_some()
+        {
             return None;
         }
         let pool = &offer.spec.pool;
@@ -304,13 +309,18 @@ impl SchedulerSession {
         self.resolved_offers.remove(name);
         self.offers
             .remove(name)
-            .then(|| SessionEffect::Send(events::rescind(name)))
+            .map(|_| SessionEffect::Send(events::rescind(name)))
+    }
+
+    /// Returns an offer that the framework was sent and may still accept, as far as this server knows.
+    pub(crate) fn outstanding_offer(&self, name: &str) -> Option<&OfferSpec> {
+        self.offers.get(name)
     }
 
     /// Records that the framework has accepted or declined these offers.
     pub(crate) fn resolve_offers<'a>(&mut self, offers: impl IntoIterator<Item = &'a str>) {
         for offer in offers {
-            if self.offers.remove(offer) {
+            if self.offers.remove(offer).is_some() {
                 self.resolved_offers.insert(offer.to_owned());
             }
         }
@@ -320,7 +330,8 @@ impl SchedulerSession {
     /// from the list are rescinded.
     pub(crate) fn on_offers_listed(&mut self, names: &BTreeSet<String>) -> Vec<SessionEffect> {
         self.resolved_offers.retain(|name| names.contains(name));
-        let gone: Vec<String> = self.offers.difference(names).cloned().collect();
+        let gone = self.offers.keys().filter(|name| !names.contains(*name));
+        let gone: Vec<String> = gone.cloned().collect();
         gone.iter()
             .filter_map(|name| self.on_offer_removed(name))
             .collect()

@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::FrameworkStream;
 use super::writes::SessionWrite;
 use crate::edge::now_ms;
 use crate::edge::subresources::{Dequeue, SubresourceClient};
 
 /// Minimum interval between two writes of the Framework. Each costs all replicas a log entry, and makes
-/// other writers of the Framework conflict.
-const INTERVAL: Duration = Duration::from_millis(50);
+/// other writers of the Framework conflict. No update waits for it: it only bounds how many are
+/// repeated after a crash of this server.
+const REVISION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval at which removals are collected while the framework keeps acknowledging updates.
+const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval at which acknowledgements are looked at while some are not stored.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -20,6 +26,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 impl FrameworkStream {
     /// Runs forever.
     pub(super) async fn store_acknowledgements(&self, client: &SubresourceClient) {
+        let mut next_write = Instant::now();
         loop {
             let writes = self.lock_session().take_acknowledgement_writes(now_ms());
             let Some(writes) = writes else {
@@ -31,13 +38,18 @@ impl FrameworkStream {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
+            if Instant::now() < next_write {
+                tokio::time::sleep(BUSY_INTERVAL).await;
+                continue;
+            }
+
             let written = client.record_acknowledged(&self.framework, &self.stream, revision);
             let written = written.await.inspect_err(|error| {
                 tracing::debug!(%error, self.framework, "cannot record acknowledgements together");
             });
             let stored = written.ok().and_then(|it| it.status?.acknowledged_revision);
             self.lock_session().on_revision_written(stored);
-            tokio::time::sleep(INTERVAL).await;
+            next_write = Instant::now() + REVISION_INTERVAL;
         }
     }
 

@@ -183,7 +183,9 @@ fn offers_are_sent_once_and_rescinded_unless_resolved() {
     assert!(session.on_offer(&offer("Open"), "a1:1").is_none());
     assert_eq!(describe(session.on_offer_removed("o")), ["RESCIND "]);
     session.on_offer(&offer("Open"), "a1:1");
+    assert_eq!(session.outstanding_offer("o"), Some(&offer("Open").spec));
     session.resolve_offers(["o"]);
+    assert_eq!(session.outstanding_offer("o"), None);
     assert!(session.on_offer(&offer("Accepted"), "a1:1").is_none());
     assert!(session.on_offer_removed("o").is_none());
     session.on_offer(&offer("Open"), "a1:1");
