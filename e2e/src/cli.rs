@@ -12,6 +12,7 @@ pub(crate) mod bench_mesos;
 pub(crate) mod bench_overload;
 pub(crate) mod bench_pods;
 pub(crate) mod bench_store;
+pub(crate) mod bench_tasks;
 pub(crate) mod bench_traffic;
 pub(crate) mod bench_workloads;
 pub(crate) mod campaign;

@@ -54,6 +54,8 @@ enum E2eCommand {
     BenchMesos(cli::bench_mesos::Args),
     /// Benchmark starting and deleting Pods on one node against Kubernetes. Needs root.
     BenchPods(cli::bench_pods::Args),
+    /// Benchmark short commands against xargs, HyperQueue and Nomad. Needs root.
+    BenchTasks(cli::bench_tasks::Args),
     /// Benchmark the Ingress against nginx, and DNS against dnsmasq. Needs root.
     BenchTraffic(cli::bench_traffic::Args),
     /// Benchmark a Deployment's rollouts against Kubernetes, and how soon an endpoint's change is in
@@ -131,6 +133,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::BenchFailover(args) => run_exclusive(cli::bench_failover::run(&args)),
         E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
         E2eCommand::BenchPods(args) => run_exclusive(cli::bench_pods::run(&args)),
+        E2eCommand::BenchTasks(args) => cli::bench_tasks::run(&args),
         E2eCommand::BenchTraffic(args) => cli::bench_traffic::run(&args),
         E2eCommand::BenchWorkloads(args) => cli::bench_workloads::run(&args),
         E2eCommand::Compare(args) => run_with(host::HostLock::shared()?, cli::compare::run(&args)),

@@ -21,6 +21,7 @@ pub mod mesos_api;
 pub mod new_leader;
 pub mod overload;
 pub mod pods;
+pub mod short_tasks;
 pub mod store;
 pub mod traffic;
 mod usage;

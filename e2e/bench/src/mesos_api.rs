@@ -1,7 +1,7 @@
 //! Benchmark of the Mesos APIs: task launches on simulated agents compared with the built-in
 //! scheduler, and GET_STATE on a large cluster under write load.
 
-mod launches;
+pub(crate) mod launches;
 
 mod state;
 

@@ -92,7 +92,7 @@ async fn run_framework(address: &str, options: &Options) -> TestResult<LaunchCou
             let left = options.launches - seen.launched;
             let count = left
                 .min(options.per_offer)
-                .min(tasks_that_fit(&event["offer"]));
+                .min(tasks_that_fit(&event["offer"], TASK_RESOURCES));
             if count == 0 {
                 continue;
             }
@@ -115,16 +115,16 @@ async fn run_framework(address: &str, options: &Options) -> TestResult<LaunchCou
 /// CPUs and MB of memory per task.
 const TASK_RESOURCES: (f64, f64) = (0.001, 1.0);
 
-/// Returns how many tiny tasks fit in the offer. Some offers hold only what a few finished tasks
-/// freed.
-fn tasks_that_fit(offer: &Value) -> usize {
+/// Returns how many tasks of this size fit in the offer. Some offers hold only what a few finished
+/// tasks freed.
+pub(crate) fn tasks_that_fit(offer: &Value, (cpus, mem): (f64, f64)) -> usize {
     let has = |name: &str| {
         let mut resources = offer["resources"].as_array().into_iter().flatten();
         let found = resources.find(|one| one["name"] == name);
         found.and_then(|one| one["scalar"]["value"].as_f64())
     };
     let times = |name: &str, each: f64| (has(name).unwrap_or(0.0) / each + 0.001).floor();
-    let count = times("cpus", TASK_RESOURCES.0).min(times("mem", TASK_RESOURCES.1));
+    let count = times("cpus", cpus).min(times("mem", mem));
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,

@@ -175,6 +175,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-http2",
             "stoa-apiserver",
             "stoa-controllers",
+            "stoa-framework",
             "stoa-harness",
             "stoa-malloc",
         ],
