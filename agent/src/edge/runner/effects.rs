@@ -192,6 +192,12 @@ impl EffectRunner {
         for is_last in [false, true] {
             match self.supervise(&id, is_last).await {
                 Ok(used_fork_server) => {
+                    // In the usual case, the supervisor has left nothing to find out or to remove.
+                    if let Ok(Some(end)) = self.data_dir.run(&id).exit()
+                        && end.started_us.is_some()
+                    {
+                        return self.finish(id, end).await;
+                    }
                     let claimed = self.data_dir.run(&id).read_claim();
                     if !used_fork_server || !matches!(claimed, Ok(None)) {
                         break;

@@ -321,10 +321,11 @@ pub(super) fn is_v2(cgroup: &Path) -> bool {
     cgroup.join("cgroup.controllers").exists()
 }
 
-fn ensure_dir(path: &Path) -> io::Result<()> {
+/// Returns true if the directory is new.
+fn ensure_dir(path: &Path) -> io::Result<bool> {
     match fs::create_dir(path) {
-        Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
-        other => other,
+        Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(false),
+        other => other.map(|()| true),
     }
 }
 

@@ -231,12 +231,14 @@ pub fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<Option<
     if claim.as_ref().map_or(Ok(false), is_supervised)? {
         return Ok(None);
     }
-    let spec = spec_or_default(dir)?;
     if let Some(end) = dir.exit()? {
-        // A run that never started has no supervisor to remove its cgroups.
-        cgroup::destroy(&spec.cgroups);
+        // The process that records the exit of a started run has removed its cgroups before.
+        if end.started_us.is_none() {
+            cgroup::destroy(&spec_or_default(dir)?.cgroups);
+        }
         return Ok(Some(end));
     }
+    let spec = spec_or_default(dir)?;
     let now_us = clock::now_us();
     let end = match claim {
         None => {

@@ -162,18 +162,10 @@ fn supervise_run(
 
 /// Kills all leftover processes and returns the run's exit record.
 fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<RunExit> {
-    // The cgroups of individual containers are nested in the run's cgroups, so they must be removed
-    // first.
-    let own = process_set
-        .containers
-        .iter()
-        .flat_map(|container| container.plan.cgroups());
-    let own = own.filter(|group| !groups.contains(group));
-    let all: Vec<PathBuf> = own.chain(groups.iter().cloned()).collect();
-    kill_descendants(&all);
+    kill_descendants(groups);
     let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));
     let peak_memory_bytes = groups.iter().find_map(|it| cgroup::peak_memory_bytes(it));
-    cgroup::destroy(&all);
+    cgroup::destroy(groups);
     // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
     // slightly later than it reaches the command.
     let _all_have = process_set.handle_signals()?;

@@ -28,9 +28,10 @@ pub(in crate::edge::process) fn create(plan: &ProcessPlan) -> io::Result<()> {
         return Ok(());
     };
     for cgroup in &plan.cgroups() {
-        ensure_dir(cgroup)?;
+        // The cgroup of the previous instance stays if its processes are stuck in the kernel.
+        let is_new = ensure_dir(cgroup)?;
         for (controller, version) in controllers(cgroup) {
-            if controller == CgroupController::Devices {
+            if is_new || controller == CgroupController::Devices {
                 write_settings(cgroup, &settings(controller, version, limits))?
             } else {
                 set_limits(cgroup, (controller, version), limits)?
