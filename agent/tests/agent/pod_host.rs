@@ -65,7 +65,9 @@ impl TestHost {
             if has_fields(&status, wanted) {
                 return Ok(status);
             }
-            let (task, errors) = (self.cluster.task("p"), self.file("../supervisor.log"));
+            let task = self.cluster.task("p");
+            let errors = fs::read_to_string(self.data.path().join("supervisor.log"));
+            let errors = errors.unwrap_or_default();
             Err(format!("{name} {wanted}: {} {errors}", task["status"]))
         })
     }

@@ -231,10 +231,10 @@ impl EffectRunner {
             }
             resize_before_start(data_dir, &run, &spec);
             if skip_fork_server {
-                return follow::spawn(&program, &dir);
+                return follow::spawn(&program, data_dir.root(), &dir);
             }
             let created = fork_server.fork_supervisor(&dir);
-            created.or_else(|_no_fork_server| follow::spawn(&program, &dir))
+            created.or_else(|_no_fork_server| follow::spawn(&program, data_dir.root(), &dir))
         });
         let mut supervisor = job.await?;
         let used_fork_server = supervisor.is_from_fork_server();

@@ -36,7 +36,14 @@ pub fn keep_output(
 fn move_output(data_dir: &AgentDataDir, id: &RunId, to: &Path) -> io::Result<()> {
     let sandbox = data_dir.sandbox(id);
     let records = data_dir.run(id);
-    for log in log_names(records.path()) {
+    let mut logs = log_names(records.path());
+    // A log has no time index if the command has only written to the file itself.
+    let spec = records.spec().ok().flatten().unwrap_or_default();
+    for container in spec.container_spec.iter().flat_map(|run| &run.containers) {
+        let own = LogSegments::for_process(&sandbox, records.path(), &container.spec.name);
+        logs.extend(own.map(LogSegments::into_name));
+    }
+    for log in logs {
         let segments = LogSegments::new(&sandbox, records.path(), &log);
         let rotated = segments.numbers()?.into_iter();
         let rotated = rotated.map(|number| segments.rotated(number));
@@ -75,6 +82,8 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::time::SystemTime;
 
+    use serde_json::json;
+
     use super::*;
     use crate::RunSpec;
 
@@ -94,12 +103,17 @@ mod tests {
             let id = RunId::new(uid, 0).unwrap();
             let records = data_dir.run(&id);
             let sandbox = data_dir.sandbox(&id);
-            records.create(&RunSpec::default()).unwrap();
+            let pod = json!({"members": [{"role": "main", "container": {"name": "job"}}]});
+            let spec = RunSpec {
+                container_spec: serde_json::from_value(pod).unwrap(),
+                ..RunSpec::default()
+            };
+            records.create(&spec).unwrap();
             fs::create_dir(&sandbox).unwrap();
             for index in ["web.stdout.1", "web.stdout.2", "web.stderr.1"] {
                 fs::write(records.path().join(format!("{index}.times")), "").unwrap();
             }
-            for file in ["web.stdout", "web.stdout.1", "result"] {
+            for file in ["job.stdout", "web.stdout", "web.stdout.1", "result"] {
                 fs::write(sandbox.join(file), output).unwrap();
             }
             symlink("/etc/passwd", sandbox.join("web.stderr")).unwrap();
@@ -109,7 +123,7 @@ mod tests {
         let kept = format!("team_{}_loud.0", "p".repeat(NAME_CHARS_MAX));
         assert_eq!(
             names(&data_dir.deleted_pods().join(&kept)),
-            ["web.stdout", "web.stdout.1"]
+            ["job.stdout", "web.stdout", "web.stdout.1"]
         );
         assert_eq!(names(&data_dir.deleted_pods()), [kept]);
     }

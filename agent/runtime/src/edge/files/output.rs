@@ -36,6 +36,7 @@ pub struct LogWriter {
     /// The active segment and its number.
     file: File,
     number: u32,
+    /// `None` until the segment gets output, or while the disk has no space for the index.
     time_index: Option<LogTimeIndex>,
     /// Size of the active segment plus its time index, in bytes.
     size: u64,
@@ -58,10 +59,9 @@ impl LogWriter {
         let file = open_for_append(&path)?;
         let size = file.metadata()?.len();
         let number = segments.numbers()?.last().copied().unwrap_or(1);
-        let time_index = LogTimeIndex::open(&segments.time_index_path(number));
         Ok(Self {
             limits: clamp_to_file_system(limits, &path),
-            time_index: time_index.and_then(|index| index.truncated_to(size)).ok(),
+            time_index: None,
             segments,
             file,
             number,
@@ -124,6 +124,7 @@ impl LogWriter {
         if bytes.is_empty() {
             return;
         }
+        self.ensure_time_index();
         if let Some(times) = self
             .time_index
             .as_mut()
@@ -151,6 +152,13 @@ impl LogWriter {
         }
     }
 
+    fn ensure_time_index(&mut self) {
+        if self.time_index.is_none() {
+            let index = LogTimeIndex::open(&self.segments.time_index_path(self.number));
+            self.time_index = index.and_then(|index| index.truncated_to(self.size)).ok();
+        }
+    }
+
     /// Removes the oldest rotated segment. Returns false if there is none.
     fn remove_oldest(&self) -> bool {
         let numbers = self.segments.numbers().unwrap_or_default();
@@ -169,6 +177,8 @@ impl LogWriter {
     }
 
     fn start_next_segment(&mut self) -> io::Result<File> {
+        // Segments are found by their indexes, and the command may have filled this one itself.
+        self.ensure_time_index();
         let active = self.segments.active();
         let staging = active.with_extension("next");
         let file = open_for_append(&staging)?;

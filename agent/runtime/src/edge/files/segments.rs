@@ -3,9 +3,9 @@
 //! `stdout` is the active segment. Rotated segments are `stdout.1`, `stdout.2` and so on. The
 //! newest has the highest number, and a rotated segment is never renamed.
 //!
-//! Every segment, including the active one, has a time index file such as `stdout.3.times` in the
-//! run's record directory. Segments are found by listing those index files, because the sandbox may
-//! contain millions of the task's own files.
+//! Every segment with output has a time index file such as `stdout.3.times` in the run's record
+//! directory. Segments are found by listing those index files, because the sandbox may contain
+//! millions of the task's own files.
 //!
 //! In a run with several processes, log names are prefixed with the process name (`web.stdout`),
 //! except for the process named `main`.
@@ -64,6 +64,11 @@ impl LogSegments {
             MAIN_PROCESS => Self::new(sandbox, records, output),
             _ => Self::new(sandbox, records, &format!("{process}.{output}")),
         })
+    }
+
+    /// Returns the log's name.
+    pub(crate) fn into_name(self) -> String {
+        self.name
     }
 
     /// Returns the path of the active segment.

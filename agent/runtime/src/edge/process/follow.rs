@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -82,7 +83,7 @@ async fn wait_until_closed(pipe: OwnedFd) -> io::Result<()> {
 }
 
 /// Spawns a supervisor by executing it, without the fork server.
-pub fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Supervisor> {
+pub fn spawn(supervisor: &[String], data_dir: &Path, dir: &RunDir) -> io::Result<Supervisor> {
     let (program, leading) = split_program(supervisor)?;
     // Use a read-only mount, because the init process of every container is a fork of this
     // executable.
@@ -98,7 +99,7 @@ pub fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Supervisor> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(open_log(dir)?)
+        .stderr(open_log(data_dir)?)
         .spawn()?;
     Ok(Supervisor {
         started_pipe: child.stdout.take().map(OwnedFd::from),
@@ -112,11 +113,18 @@ pub(super) fn split_program(supervisor: &[String]) -> io::Result<(&String, &[Str
     supervisor.split_first().ok_or_else(missing)
 }
 
-/// Opens the run's `supervisor.log`, the supervisor's stderr.
-pub(super) fn open_log(dir: &RunDir) -> io::Result<File> {
+/// Opens `supervisor.log` in the agent's data directory, which is the stderr of all supervisors.
+pub(super) fn open_log(data_dir: &Path) -> io::Result<File> {
+    /// Supervisors only log errors, so this holds thousands of them.
+    const BYTES_MAX: u64 = 1 << 20;
     let mut options = File::options();
-    let path = dir.path().join("supervisor.log");
-    options.create(true).append(true).open(path)
+    options.create(true).append(true).mode(0o600);
+    let log = options.open(data_dir.join("supervisor.log"))?;
+    // Running supervisors have the file open, so it cannot be replaced.
+    if log.metadata()?.len() > BYTES_MAX {
+        log.set_len(0)?;
+    }
+    Ok(log)
 }
 
 /// Waits until the process that claimed the run has exited. Returns immediately if it already has.

@@ -85,7 +85,7 @@ impl ForkServer {
     /// # Errors
     /// The fork server is not running and cannot be started.
     pub fn fork_supervisor(&self, dir: &RunDir) -> io::Result<Supervisor> {
-        let log = follow::open_log(dir)?;
+        let log = follow::open_log(&self.root)?;
         let (started_pipe, stdout) = io::pipe()?;
         let (exit_pipe, held) = io::pipe()?;
         self.request(dir, &[stdout.as_fd(), log.as_fd(), held.as_fd()])?;

@@ -9,6 +9,7 @@ use super::cgroup::{self, Cgroups};
 use super::{mesos_user, namespace_user};
 use crate::container_spec::NetworkMode;
 use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::files::output::instances::LogInstances;
 use crate::edge::kernel::host;
 use crate::isolate::command_steps;
 use crate::{RunId, RunSpec};
@@ -105,7 +106,8 @@ pub fn repair(data_dir: &AgentDataDir, id: &RunId, spec: &RunSpec) -> io::Result
     }
     let dir = data_dir.run(id);
     let sandbox = data_dir.sandbox(id);
-    let was_launched = dir.path().join("supervisor.log").exists();
+    let mut containers = spec.container_spec.iter().flat_map(|run| &run.containers);
+    let was_launched = containers.any(|one| LogInstances::new(dir.path(), &one.spec.name).exists());
     if was_launched {
         dir.preallocate()?;
         // statvfs does not show how many of the reserved blocks this user may take.

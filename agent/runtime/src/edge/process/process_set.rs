@@ -30,7 +30,7 @@ use super::exit_status::ProcessExit;
 use super::launch::LaunchStage;
 use super::pid_namespace::PidNamespaces;
 use super::steps::UserNamespace;
-use super::supervise::log_error;
+use super::supervise::log_run_error;
 use super::{plain, steps};
 use crate::container_spec::{LifecyclePolicy, RunDirectives};
 use crate::edge::files::output::pump::LogPump;
@@ -91,13 +91,13 @@ pub(super) enum ForkedChild {
 
 impl ForkedChild {
     /// Runs the child. Returns when it has finished or failed to exec.
-    pub(super) fn run(self) -> ExitCode {
+    pub(super) fn run(self, dir: &RunDir) -> ExitCode {
         let done = match self {
             Self::Command(stage) => return stage.run(),
             Self::Hook(hook) => hook.run(),
         };
         done.unwrap_or_else(|error| {
-            log_error(&format!("lifecycle hook failed: {error}"));
+            log_run_error(dir, &format!("lifecycle hook failed: {error}"));
             ExitCode::FAILURE
         })
     }

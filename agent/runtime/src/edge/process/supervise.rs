@@ -95,9 +95,9 @@ pub(super) fn run(
     match supervise_run(dir, exit_pipe, single_threaded) {
         Ok(SuperviseOutcome::Finished) => ExitCode::SUCCESS,
         Ok(SuperviseOutcome::Claimed) => ExitCode::from(EXIT_ALREADY_CLAIMED),
-        Ok(SuperviseOutcome::Forked(child)) => child.run(),
+        Ok(SuperviseOutcome::Forked(child)) => child.run(dir),
         Err(e) => {
-            log_error(&format!("{}: {e}", dir.path().display()));
+            log_run_error(dir, &e.to_string());
             ExitCode::FAILURE
         }
     }
@@ -113,10 +113,16 @@ enum SuperviseOutcome {
     Forked(ForkedChild),
 }
 
-/// Writes a line to the run's `supervisor.log`.
+/// Writes a line about a run to `supervisor.log`.
+pub(super) fn log_run_error(dir: &RunDir, message: &str) {
+    log_error(&format!("{}: {message}", dir.path().display()));
+}
+
+/// Writes a line to stderr. It takes one write, because supervisors share that file.
 pub(super) fn log_error(message: &str) {
     use io::Write;
-    let _nobody_listens = writeln!(io::stderr(), "stoa supervise: {message}");
+    let line = format!("stoa supervise: {message}\n");
+    let _nobody_listens = io::stderr().write_all(line.as_bytes());
 }
 
 fn supervise_run(

@@ -36,6 +36,11 @@ impl LogInstances {
         Self(records.join(format!("{container}.instances")))
     }
 
+    /// Returns true if a supervisor has begun to start the container.
+    pub fn exists(&self) -> bool {
+        self.0.exists()
+    }
+
     /// Returns the instances, oldest first.
     pub fn read(&self) -> io::Result<Vec<LogInstance>> {
         match fs::read(&self.0) {

@@ -74,6 +74,18 @@ fn old_segments_are_deleted_to_keep_the_size_limit() {
 }
 
 #[test]
+fn only_a_log_with_output_has_a_time_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let index = segments(dir.path()).time_index_path(1);
+    let mut output = output(dir.path(), 40, 3);
+    assert!(!index.exists());
+    output.append(b"first\n", NOW_US);
+    let entries = super::super::time_index::read_entries(&index, 0, 9).unwrap();
+    assert_eq!(entries.len(), 1);
+    assert_eq!(entries[0].time_us, NOW_US);
+}
+
+#[test]
 fn a_command_may_remove_its_own_output() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 40, 3);

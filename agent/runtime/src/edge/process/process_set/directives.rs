@@ -15,7 +15,7 @@ use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::clock;
 use crate::edge::process::container::{ContainerTermination, SupervisedContainer};
 use crate::edge::process::exit_status::ProcessExit;
-use crate::edge::process::supervise::log_error;
+use crate::edge::process::supervise::log_run_error;
 use crate::edge::process::{cgroup, interrupted, steps};
 use crate::{CgroupLimits, IsolationStep};
 
@@ -269,7 +269,10 @@ impl SupervisedRun<'_> {
         if record.running.is_some()
             && let Err(error) = self.dir.write_process_record(&plan.name, record)
         {
-            log_error(&format!("cannot record a container's state: {error}"));
+            log_run_error(
+                self.dir,
+                &format!("cannot record a container's state: {error}"),
+            );
         }
     }
 }

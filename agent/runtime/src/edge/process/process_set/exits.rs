@@ -11,7 +11,7 @@ use crate::edge::kernel::clock;
 use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::kill;
-use crate::edge::process::supervise::log_error;
+use crate::edge::process::supervise::log_run_error;
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
@@ -79,7 +79,10 @@ impl SupervisedRun<'_> {
                 .dir
                 .write_process_record(&container.plan.name, &container.record);
             if let Err(error) = written {
-                log_error(&format!("cannot record a process's exit: {error}"));
+                log_run_error(
+                    self.dir,
+                    &format!("cannot record a process's exit: {error}"),
+                );
             }
         }
         container.termination = Some(termination);

@@ -17,7 +17,7 @@ use crate::edge::process::container::HookKind;
 use crate::edge::process::enter::ContainerExec;
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::kill;
-use crate::edge::process::supervise::log_error;
+use crate::edge::process::supervise::log_run_error;
 
 /// A forked child of the supervisor that runs a hook.
 #[derive(Debug)]
@@ -174,7 +174,7 @@ impl SupervisedRun<'_> {
             (HookKind::PreStop, Some(error)) => {
                 let name = &self.containers[index].plan.name;
                 let error = format!("the preStop hook of {name:?} failed: {error}");
-                log_error(&error);
+                log_run_error(self.dir, &error);
                 self.update_history(index, |history| history.pre_stop_error = Some(error));
             }
             (HookKind::PreStop, None) => {}

@@ -5,7 +5,7 @@ use std::io;
 use super::SupervisedRun;
 use crate::edge::files::output::instances::LogInstances;
 use crate::edge::files::segments::LogPosition;
-use crate::edge::process::supervise::log_error;
+use crate::edge::process::supervise::log_run_error;
 
 impl SupervisedRun<'_> {
     /// Call it before a container's process is forked.
@@ -30,7 +30,10 @@ impl SupervisedRun<'_> {
         let name = &self.containers[index].plan.name;
         let instances = LogInstances::new(self.dir.path(), name);
         if let Err(error) = record(&instances, self.pump.flush(index)) {
-            log_error(&format!("cannot mark the log of container {name}: {error}"));
+            log_run_error(
+                self.dir,
+                &format!("cannot mark the log of container {name}: {error}"),
+            );
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::StopReason;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::signals::SupervisorSignal;
 use crate::edge::process::kill;
-use crate::edge::process::supervise::log_error;
+use crate::edge::process::supervise::log_run_error;
 
 impl SupervisedRun<'_> {
     /// Handles all pending signals. Returns true if a child has exited.
@@ -19,7 +19,10 @@ impl SupervisedRun<'_> {
                 SupervisorSignal::Stop => self.on_stop_signal(),
                 SupervisorSignal::Reload => {
                     if let Err(error) = self.reload_directives() {
-                        log_error(&format!("cannot apply the agent's directives: {error}"));
+                        log_run_error(
+                            self.dir,
+                            &format!("cannot apply the agent's directives: {error}"),
+                        );
                     }
                 }
             }
