@@ -4,6 +4,8 @@ pub mod data_dir;
 pub mod deleted_pods;
 pub mod run;
 
+mod shared_sync;
+
 pub mod segments;
 pub mod time_index;
 

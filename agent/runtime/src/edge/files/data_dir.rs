@@ -10,10 +10,11 @@ use rustix::fs::FlockOperation;
 
 use super::executor_limits::ExecutorLimits;
 use super::run::RunDir;
-use super::tree;
+use super::shared_sync::SharedSync;
 use super::user_ids::UserIds;
+use super::{sync_dir, tree};
 use crate::edge::kernel::host;
-use crate::{LogRotation, RunId};
+use crate::{LogRotation, RunId, RunSpec};
 
 /// Number of attempts to remove a run's directory. The attempts last long enough for an exiting
 /// process to write its last file.
@@ -29,6 +30,8 @@ pub struct AgentDataDir {
     pub(crate) user_ids: UserIds,
     /// The current limits of Mesos executors.
     pub executor_limits: ExecutorLimits,
+    /// The sync of `tasks`.
+    runs_sync: SharedSync,
     /// The flock, held until the agent exits.
     _lock: File,
 }
@@ -57,6 +60,7 @@ impl AgentDataDir {
         Ok(Self {
             user_ids: UserIds::new(&root),
             executor_limits: ExecutorLimits::default(),
+            runs_sync: SharedSync::default(),
             root,
             log_limits: LogRotation::default(),
             _lock: lock,
@@ -131,6 +135,12 @@ impl AgentDataDir {
     /// Returns a run's record directory, which may not exist.
     pub fn run(&self, id: &RunId) -> RunDir {
         RunDir::new(self.root.join("tasks").join(id.to_string()))
+    }
+
+    /// Like [`RunDir::create`], but runs that are created at the same time share one fsync.
+    pub(crate) fn create_run(&self, id: &RunId, spec: &RunSpec) -> io::Result<()> {
+        self.run(id).write_checkpoint(spec)?;
+        self.runs_sync.run(|| sync_dir(&self.root.join("tasks")))
     }
 
     /// Returns a run's sandbox, which may not exist.

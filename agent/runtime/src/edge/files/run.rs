@@ -109,14 +109,19 @@ impl RunDir {
     }
 
     /// Creates the run's directory and checkpoints the spec. The directory entry is durable on
-    /// return. Runs that are created concurrently share one fsync of the parent directory.
+    /// return.
     pub fn create(&self, spec: &RunSpec) -> io::Result<()> {
+        self.write_checkpoint(spec)?;
+        self.0.parent().map_or(Ok(()), sync_dir)
+    }
+
+    /// Like [`Self::create`], but the caller must sync the parent directory.
+    pub(super) fn write_checkpoint(&self, spec: &RunSpec) -> io::Result<()> {
         match fs::create_dir(&self.0) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists && !self.has_spec()? => {}
             other => other?,
         }
-        self.write_record("spec.json", spec)?;
-        self.0.parent().map_or(Ok(()), sync_dir)
+        self.write_record("spec.json", spec)
     }
 
     /// Reads the checkpoint.

@@ -53,7 +53,7 @@ pub fn prepare(
         spec.container_spec
             .iter()
             .try_for_each(|pod| data_dir.run(id).create_stdin_fifos(pod))?;
-        data_dir.run(id).create(&spec)
+        data_dir.create_run(id, &spec)
     });
     if written.is_err() {
         cgroup::destroy(&spec.cgroups);
