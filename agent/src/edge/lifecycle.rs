@@ -126,7 +126,7 @@ impl LifecycleWorkers {
 /// # Errors
 /// The records cannot be read.
 pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
-    if !dir.has_directives() && !dir.has_plans() {
+    if !dir.has_directives()? && !dir.has_plans()? {
         return Ok(Vec::new());
     }
     let mut stored = records::load_without_plans(dir)?;

@@ -26,7 +26,7 @@ pub(crate) use self::evictor::RunEvictor;
 pub(crate) use self::files::run_files;
 pub(crate) use self::report::report_conditions;
 use self::usage::RunUsageMeter;
-pub(crate) use self::usage::{charged_disk_usage, live_runs};
+pub(crate) use self::usage::charged_disk_usage;
 use crate::pressure::{
     CapacityUsage, NamespacePidLimit, PressureManager, PressureReadings, PressureResource,
     UsageAndTotal, memory_condition, parse_psi_avg10, pid_condition,

@@ -13,6 +13,7 @@ use client::SharedServerList;
 use k8s_openapi::api::core::v1::ObjectReference;
 use network::edge::recorded_addresses;
 use runtime::edge::files::run::RunDir;
+use runtime::edge::files::running_runs::RunningRuns;
 use services::ServicesHandle;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout};
 
 use super::standby::SOCKET_NAME;
 use super::standby::channel::{self, DISMISS, SERVE, StandbyConfig, TrafficSockets};
-use crate::edge::pressure::live_runs;
 use crate::edge::service_network::listeners::{ListenerSettings, START_DELAY_MAX};
 use crate::edge::sync::tls::AgentTlsConfigs;
 use crate::edge::sync::{identity, saved_servers};
@@ -50,7 +50,8 @@ fn run() -> io::Result<()> {
     // The byte stays 0 if the agent dies.
     let mut order = [0];
     let _has_died = agent.read(&mut order);
-    if order == [DISMISS] || !sockets.has_ingress() && live_runs(&config.data_dir)?.is_empty() {
+    let running = || RunningRuns::default().list(&config.data_dir);
+    if order == [DISMISS] || !sockets.has_ingress() && running()?.is_empty() {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -287,7 +287,7 @@ impl StreamingSession {
 
     /// Returns the host PID and the start time (in clock ticks) of one of the run's processes.
     fn process(&self, name: &str) -> io::Result<Option<(i32, u64)>> {
-        if self.dir.has_plans() {
+        if self.dir.has_plans()? {
             let progress = self.dir.process_record(name)?;
             return Ok(progress.and_then(|now| now.running));
         }

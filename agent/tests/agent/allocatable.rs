@@ -56,8 +56,7 @@ pub(crate) fn adopted_runs_count_and_the_limit_follows_their_eviction() {
     let mut host = ImageHost::new();
     start_hog(&host, 80);
     host.until_output("hog", "main", "full\n");
-    let spec = std::fs::read(host.host.run_dir("hog", 0).join("spec.json")).unwrap();
-    let spec: runtime::RunSpec = serde_json::from_slice(&spec).unwrap();
+    let spec = host.host.records("hog").spec().unwrap().unwrap();
     restart_with(&mut host.host, "mem=64Mi");
     assert_evicted(&host.until_ended("hog"), "memory");
     wait::until_true("the parent cgroup has the limit", || {

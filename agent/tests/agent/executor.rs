@@ -278,12 +278,8 @@ pub(crate) fn other_processes_cannot_impersonate_an_executor() {
         "{reason}"
     );
     assert_eq!(post("Authorization: Bearer wrong\r\n").0, 401);
-    let spec: Value =
-        serde_json::from_slice(&fs::read(host.run_dir("host", 0).join("spec.json")).unwrap())
-            .unwrap();
-    let token = spec["env"]["MESOS_EXECUTOR_AUTHENTICATION_TOKEN"]
-        .as_str()
-        .unwrap();
+    let spec = host.records("host").spec().unwrap().unwrap();
+    let token = &spec.env["MESOS_EXECUTOR_AUTHENTICATION_TOKEN"];
     assert_eq!(post(&format!("Authorization: Bearer {token}\r\n")).0, 202);
     // Tools that run as the same user may read the sandbox.
     let (code, state) = read_response(request(&address, "GET /slave(1)/state", "", "").unwrap());

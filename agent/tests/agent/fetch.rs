@@ -95,5 +95,5 @@ pub(crate) fn a_restarted_agent_repeats_an_unfinished_fetch() {
     let is_new = || fs::read_to_string(&copy).is_ok_and(|text| text == "new");
     wait::until_true("the new file", is_new);
     host.cluster.delete("t");
-    wait::until_true("its end", || host.run_dir("t", 0).join("exit").exists());
+    wait::until_true("its end", || host.records("t").has_exit().unwrap());
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::json;
 
+use super::service::supervisor_pid;
 use super::test_host::TestHost;
 use super::wait::until;
 
@@ -49,9 +50,7 @@ fn kill(pid: u32) {
 
 /// The supervisor of a task's first run.
 fn supervisor(host: &TestHost, name: &str) -> u32 {
-    let claim = fs::read(host.run_dir(name, 0).join("claim")).unwrap();
-    let claim: serde_json::Value = serde_json::from_slice(&claim).unwrap();
-    u32::try_from(claim["pid"].as_u64().unwrap()).unwrap()
+    u32::try_from(supervisor_pid(host, name)).unwrap()
 }
 
 pub(crate) fn runs_outlive_the_fork_server_and_it_is_restarted() {

@@ -51,8 +51,7 @@ pub(crate) fn each_container_of_a_pod_has_its_own_limits_and_usage() {
         assert_eq!(container["name"], name, "{usage}");
         assert_ne!(container["usage"]["memoryBytes"], 0, "{usage}");
     }
-    let spec = fs::read(host.host.run_dir("p", 0).join("spec.json")).unwrap();
-    let spec: runtime::RunSpec = serde_json::from_slice(&spec).unwrap();
+    let spec = host.host.records("p").spec().unwrap().unwrap();
     host.stop("p", "0s");
     let left: Vec<&PathBuf> = spec.cgroups.iter().filter(|one| one.exists()).collect();
     assert!(left.is_empty(), "{left:?}");

@@ -94,6 +94,7 @@ fn trials() -> Vec<Trial> {
             a_launch_failure_is_reported_with_its_cause
             a_task_that_is_gone_is_stopped_and_collected
             a_retry_is_a_separate_run
+            a_run_without_output_leaves_five_inodes
             kill_tasks_on_exit_stops_the_tasks
             a_run_stopped_with_its_agent_reports_that_reason
             a_run_whose_container_was_restarted_reports_that_reason
@@ -303,6 +304,8 @@ fn trials() -> Vec<Trial> {
     trials.extend(supported_trials! { power_cut::can_mount_images();
         power_cut {
             a_pod_waits_for_space_after_a_power_cut_on_a_full_disk
+            a_run_that_lost_its_records_on_a_full_disk_does_not_start_again
+            the_start_and_the_exit_of_a_run_are_on_the_disk
             the_result_of_a_finished_task_is_on_the_disk
         }
     });

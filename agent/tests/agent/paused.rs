@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use runtime::edge::files::run::RunDir;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::test_host::TestHost;
 use super::wait::until_true;
@@ -66,10 +66,10 @@ fn freeze_v1(dir: &Path, origin: &Path) -> PathBuf {
     fs::write(dir.join("paused"), record.to_string()).unwrap();
     fs::create_dir(&group).unwrap();
     fs::write(group.join("freezer.state"), "FROZEN").unwrap();
-    let started: Value = serde_json::from_slice(&fs::read(dir.join("pid")).unwrap()).unwrap();
-    fs::write(group.join("cgroup.procs"), started["pid"].to_string()).unwrap();
+    let started = RunDir::new(dir.to_owned()).started().unwrap().unwrap();
+    fs::write(group.join("cgroup.procs"), started.pid.to_string()).unwrap();
     until_true("the run to be paused", || {
-        let status = fs::read_to_string(format!("/proc/{}/status", started["pid"])).unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap();
         status.contains("State:\tD")
     });
     group

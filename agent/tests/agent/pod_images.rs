@@ -80,7 +80,9 @@ pub(crate) fn nothing_leaks_however_often_the_agent_dies() {
     let second = format!("{}; cat /data/runs", await_file("/data/runs"));
     let first = "echo ran >> /data/new; mv /data/new /data/runs; echo once";
     start_with_volume(&host, "Never", &[("first", first), ("second", &second)]);
-    crash_until(&mut host.host, |host| host.file("../reported") == "true");
+    crash_until(&mut host.host, |host| {
+        host.records("p").is_reported().unwrap()
+    });
     assert_eq!(host.until_ended("p")["state"], "Finished");
     assert_eq!(host.output("p", "first"), "once\n");
     assert_eq!(host.output("p", "second"), "ran\n");
@@ -203,7 +205,7 @@ pub(crate) fn an_ephemeral_container_sees_the_processes_of_its_target() {
     host.host.until_container("debug", &exited(0));
     assert_eq!(host.output("p", "debug"), "sleep\n");
     host.host.cluster.delete("p");
-    wait::until_true("the end", || host.host.file("../reported") == "true");
+    wait::until_true("the end", || host.host.records("p").is_reported().unwrap());
     assert_nothing_is_left(&host.host);
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::image_host::extended;
 use super::pod_host::{await_file, exec, exited, has_fields, logged, process};
-use super::service::{is_alive, pid_of, send_signal};
+use super::service::{is_alive, send_signal, supervisor_pid};
 use super::test_host::TestHost;
 use super::wait;
 
@@ -17,8 +17,8 @@ pub(crate) fn crash_until(host: &mut TestHost, is_done: impl Fn(&TestHost) -> bo
         let dirs = ["", "members"].map(|dir| host.run_dir("p", 0).join(dir));
         let entries = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
         let paths = entries.map(|entry| entry.path());
-        let mut records: Vec<(PathBuf, Option<u64>)> = paths
-            .map(|path| (path.clone(), fs::metadata(path).ok().map(|file| file.len())))
+        let mut records: Vec<(PathBuf, Option<Vec<u8>>)> = paths
+            .map(|path| (path.clone(), fs::read(path).ok()))
             .collect();
         records.sort();
         (records, host.cluster.task("p")["status"].clone())
@@ -36,9 +36,8 @@ pub(crate) fn crash_until(host: &mut TestHost, is_done: impl Fn(&TestHost) -> bo
 
 /// Asserts that the ended Pod has left no process, cgroup or mount.
 pub(crate) fn assert_nothing_is_left(host: &TestHost) {
-    let spec = fs::read(host.run_dir("p", 0).join("spec.json")).unwrap();
-    let spec: runtime::RunSpec = serde_json::from_slice(&spec).unwrap();
-    let (uid, supervisor) = (host.cluster.uid("p"), pid_of(host, "p", "claim"));
+    let spec = host.records("p").spec().unwrap().unwrap();
+    let (uid, supervisor) = (host.cluster.uid("p"), supervisor_pid(host, "p"));
     let has_uid = |path: PathBuf| {
         fs::read(path).is_ok_and(|text| String::from_utf8_lossy(&text).contains(&uid))
     };
@@ -87,7 +86,7 @@ pub(crate) fn no_container_runs_twice_however_often_the_agent_dies() {
     host.change_pod(&json!({"pod": {"ephemeralContainers": [debug]}}));
     crash_until(&mut host, has("debug", exited(0)));
     host.delete_pod("20s");
-    crash_until(&mut host, |host| host.file("../reported") == "true");
+    crash_until(&mut host, |host| host.records("p").is_reported().unwrap());
     assert_eq!(host.cluster.task("p")["status"]["state"], "Killed");
     assert_eq!(host.cluster.task("p")["status"]["exitCode"], 0);
     let log = "init +side first +main debug hook -main -side";
@@ -130,7 +129,7 @@ pub(crate) fn reboot(host: &mut TestHost) {
 
 pub(crate) fn power_off(host: &mut TestHost) {
     host.kill();
-    let supervisor = pid_of(host, "p", "claim");
+    let supervisor = supervisor_pid(host, "p");
     send_signal("-KILL", supervisor);
     wait::until_true("the supervisor's end", || !is_alive(supervisor));
     fs::write(host.data.path().join("boot"), "another").unwrap();
@@ -154,7 +153,7 @@ pub(crate) fn a_pod_starts_again_after_a_reboot_unless_its_policy_is_never() {
 pub(crate) fn a_pod_starts_again_after_the_loss_of_its_supervisor() {
     let host = TestHost::started();
     let before = start_three(&host, "OnFailure");
-    send_signal("-KILL", pid_of(&host, "p", "claim"));
+    send_signal("-KILL", supervisor_pid(&host, "p"));
     assert_started_again(&host, &before);
     host.delete_pod("20s");
     host.until_state("p", "Killed");
@@ -165,7 +164,7 @@ pub(crate) fn a_pod_that_stops_with_its_agent_starts_again_with_the_next() {
     let mut host = TestHost::new();
     host.start_with(|options| options.kill_tasks_on_exit = true);
     let before = start_three(&host, "OnFailure");
-    let supervisor = pid_of(&host, "p", "claim");
+    let supervisor = supervisor_pid(&host, "p");
     host.stop();
     assert!(!is_alive(supervisor));
     host.start();

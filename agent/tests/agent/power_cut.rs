@@ -1,13 +1,16 @@
 //! Power cuts: every file that was not synced may be missing, empty, truncated or full of zeros.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use runtime::ExitCause;
+use runtime::edge::files::run::RunDir;
 use serde_json::json;
 
 use super::disk::{SmallTmpfs, fill};
-use super::pod_host::process;
+use super::pod_host::{await_file, process};
 use super::pod_recovery::{power_off, reboot};
 use super::test_host::TestHost;
 use super::wait;
@@ -49,13 +52,15 @@ pub(crate) fn a_pod_returns_whatever_is_left_of_its_records() {
     start_server(&host, "Always");
     let (dir, run) = (host.run_dir("p", 0), format!("{}.0", host.cluster.uid("p")));
     let volume = host.data.path().join("volumes").join(run).join("facts");
-    for (fault, keeps_spec) in faults.into_iter().flat_map(|f| [(f, true), (f, false)]) {
+    // The first removal leaves a run without a `record` file, like one of an earlier release.
+    let faults = faults[1..].iter().chain(&faults);
+    for (&fault, keeps_spec) in faults.flat_map(|f| [(f, false), (f, true)]) {
         power_off(&mut host);
-        let spec = fs::read(dir.join("spec.json")).unwrap();
+        let spec = host.records("p").spec().unwrap().unwrap();
         damage(&dir, fault);
         damage(&volume, fault);
         if keeps_spec {
-            fs::write(dir.join("spec.json"), spec).unwrap();
+            host.records("p").replace_spec(&spec).unwrap();
         }
         host.start();
         log += " start";
@@ -94,7 +99,10 @@ pub(crate) fn a_pod_waits_for_space_after_a_power_cut_on_a_full_disk() {
     host.start();
     start_server(&host, "Always");
     power_off(&mut host);
-    damage(&host.run_dir("p", 0).join("members"), zero);
+    let record = host.run_dir("p", 0).join("record");
+    let damaged = fs::read_to_string(&record).unwrap();
+    assert!(damaged.contains("main.json {"));
+    fs::write(record, damaged.replace("main.json {", "main.json \0")).unwrap();
     let filler = host.data.path().join("filler");
     fill(&filler);
     host.start();
@@ -106,6 +114,33 @@ pub(crate) fn a_pod_waits_for_space_after_a_power_cut_on_a_full_disk() {
     host.until_file("log", "start start start");
 }
 
+pub(crate) fn a_run_that_lost_its_records_on_a_full_disk_does_not_start_again() {
+    let host = TestHost::new();
+    let _small = SmallTmpfs::mount_over(host.data.path(), "size=4m").unwrap();
+    // Declared last, so that the agent stops before the unmount.
+    let mut host = host;
+    host.start();
+    let task = json!({"spec": {"command": ["sh", "-c", SERVE]}});
+    host.cluster.reject_reports(Some(("p", 503)));
+    host.cluster.put("p", &task);
+    host.until_file("log", "start");
+    power_off(&mut host);
+    damage(&host.run_dir("p", 0), |file| fs::write(file, "").unwrap());
+    let filler = host.data.path().join("filler");
+    fill(&filler);
+    host.cluster.set_down(true);
+    host.start();
+    until_recovered(&host);
+    host.kill();
+
+    fs::remove_file(filler).unwrap();
+    host.cluster.set_down(false);
+    host.cluster.reject_reports(None);
+    host.start();
+    assert_eq!(host.until_state("p", "Killed")["reason"], "AgentRebooted");
+    assert_eq!(host.file("log"), "start");
+}
+
 /// A mounted ext4 image. A copy of the image has what a power cut would leave.
 struct Ext4Disk(tempfile::TempDir);
 
@@ -113,7 +148,7 @@ impl Ext4Disk {
     /// `create` is a script that writes the file `image`.
     fn mount(create: &str) -> Result<Self, String> {
         let disk = Self(tempfile::tempdir().unwrap());
-        let script = format!("{create} && mkdir root && mount -o loop image root");
+        let script = format!("{create} && mkdir root && mount -o loop,commit=600 image root");
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).current_dir(disk.0.path());
         let done = shell.output().unwrap();
@@ -123,6 +158,10 @@ impl Ext4Disk {
 
     fn empty() -> Result<Self, String> {
         Self::mount("truncate -s 8M image && mkfs.ext4 -q image")
+    }
+
+    fn after_power_cut(&self) -> Self {
+        Self::mount(&format!("cp '{}/image' image", self.0.path().display())).unwrap()
     }
 
     fn root(&self) -> PathBuf {
@@ -149,8 +188,29 @@ pub(crate) fn the_result_of_a_finished_task_is_on_the_disk() {
         "volumes": [{"name": "out", "hostPath": {"path": disk.root()}}],
     }));
     host.until_state("p", "Finished");
-    let copy = format!("cp '{}/image' image", disk.0.path().display());
-    let after = Ext4Disk::mount(&copy).unwrap();
+    let after = disk.after_power_cut();
     let result = fs::read_to_string(after.root().join("result"));
     assert_eq!(result.unwrap(), "42\n");
+}
+
+pub(crate) fn the_start_and_the_exit_of_a_run_are_on_the_disk() {
+    let (disk, mut host) = (Ext4Disk::empty().unwrap(), TestHost::new());
+    // Only the runs are on the disk, because the agent's other syncs would commit its journal.
+    symlink(disk.root(), host.data.path().join("tasks")).unwrap();
+    host.start();
+    let command = ["sh", "-c", &format!("{}; exit 7", await_file("go"))];
+    host.cluster
+        .put("p", &json!({"spec": {"command": command}}));
+    host.until_state("p", "Running");
+    let run = format!("{}.0", host.cluster.uid("p"));
+    assert!(disk.after_power_cut().root().join(&run).exists());
+
+    host.touch("go");
+    host.until_state("p", "Failed");
+    let after = disk.after_power_cut();
+    let end = RunDir::new(after.root().join(run)).exit().unwrap();
+    assert!(matches!(
+        end.unwrap().cause,
+        ExitCause::Exited { code: 7, .. }
+    ));
 }

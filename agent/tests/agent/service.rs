@@ -1,6 +1,7 @@
 //! Complete agents against a fake cluster.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -33,11 +34,12 @@ fn until_gated(sandbox: &Path) {
     wait::until_true("the command has begun", || sandbox.join("go").exists());
 }
 
-pub(crate) fn pid_of(host: &TestHost, name: &str, file: &str) -> i64 {
-    let text = fs::read(host.run_dir(name, 0).join(file)).unwrap();
-    serde_json::from_slice::<Value>(&text).unwrap()["pid"]
-        .as_i64()
-        .unwrap()
+pub(crate) fn supervisor_pid(host: &TestHost, name: &str) -> i64 {
+    host.records(name).read_claim().unwrap().unwrap().pid.into()
+}
+
+pub(crate) fn started_pid(host: &TestHost, name: &str) -> i64 {
+    host.records(name).started().unwrap().unwrap().pid.into()
 }
 
 pub(crate) fn send_signal(signal: &str, pid: i64) {
@@ -110,7 +112,7 @@ pub(crate) fn a_run_outlives_its_agent_and_its_end_is_reported_later() {
     host.kill();
     open_gate(&sandbox);
     wait::until_true("the end on disk", || {
-        host.run_dir("long", 0).join("exit").exists()
+        host.records("long").has_exit().unwrap()
     });
     assert_eq!(host.cluster.task("long")["status"]["state"], "Running");
     host.start();
@@ -216,7 +218,7 @@ pub(crate) fn a_kill_resumes_after_an_agent_crash() {
         &json!({"spec": {"killed": true, "killPolicy": {"gracePeriod": "1s"}}}),
     );
     wait::until_true("the kill on disk", || {
-        host.run_dir("t", 0).join("killing").exists()
+        host.records("t").kill_record().unwrap().is_some()
     });
     host.kill();
     host.start();
@@ -228,8 +230,8 @@ pub(crate) fn a_run_whose_supervisor_died_fails_and_leaves_nothing() {
     host.cluster.put("t", &command(GATED));
     until_gated(&host.sandbox("t", 0));
     host.until_state("t", "Running");
-    let pid = pid_of(&host, "t", "pid");
-    send_signal("-KILL", pid_of(&host, "t", "claim"));
+    let pid = started_pid(&host, "t");
+    send_signal("-KILL", supervisor_pid(&host, "t"));
     assert_eq!(host.until_state("t", "Failed")["reason"], "SupervisorLost");
     assert!(!is_alive(pid));
     assert_eq!(start_count(&host.sandbox("t", 0)), 1);
@@ -241,11 +243,9 @@ pub(crate) fn a_run_from_before_a_reboot_counts_as_ended() {
     until_gated(&host.sandbox("t", 0));
     host.until_state("t", "Running");
     host.kill();
-    let (pid, supervisor) = (pid_of(&host, "t", "pid"), pid_of(&host, "t", "claim"));
+    let (pid, supervisor) = (started_pid(&host, "t"), supervisor_pid(&host, "t"));
     fs::write(host.data.path().join("boot"), "another").unwrap();
-    for spoilt in ["spec.json", "claim", "pid"] {
-        fs::write(host.run_dir("t", 0).join(spoilt), "").unwrap();
-    }
+    fs::write(host.run_dir("t", 0).join("record"), "").unwrap();
     host.start();
     assert_eq!(host.until_state("t", "Killed")["reason"], "AgentRebooted");
     host.stop();
@@ -264,14 +264,10 @@ pub(crate) fn statuses_are_kept_until_the_servers_are_back() {
     host.until_state("t", "Running");
     host.cluster.set_down(true);
     open_gate(&host.sandbox("t", 0));
-    wait::until_true("the end on disk", || {
-        host.run_dir("t", 0).join("exit").exists()
-    });
+    wait::until_true("the end on disk", || host.records("t").has_exit().unwrap());
     host.cluster.set_down(false);
     assert_eq!(host.until_state("t", "Failed")["exitCode"], 7);
-    wait::until_true("the mark", || {
-        host.run_dir("t", 0).join("reported").exists()
-    });
+    wait::until_true("the mark", || host.records("t").is_reported().unwrap());
 }
 
 pub(crate) fn a_rejected_status_blocks_no_other() {
@@ -306,8 +302,7 @@ pub(crate) fn one_bad_status_among_many_is_found_in_a_few_steps() {
     host.cluster.set_down(true);
     fs::write(gate, "").unwrap();
     for name in &names {
-        let end = host.run_dir(name, 0).join("exit");
-        wait::until_true("the end on disk", || end.exists());
+        wait::until_true("the end on disk", || host.records(name).has_exit().unwrap());
     }
     host.cluster.reject_reports(Some(("t7", 422)));
     let before = host.cluster.transactions();
@@ -353,7 +348,7 @@ pub(crate) fn a_task_that_is_gone_is_stopped_and_collected() {
     host.cluster.put("t", &command(GATED));
     until_gated(&host.sandbox("t", 0));
     host.until_state("t", "Running");
-    let pid = pid_of(&host, "t", "pid");
+    let pid = started_pid(&host, "t");
     host.cluster.delete("t");
     wait::until_true("the end of the command", || !is_alive(pid));
     wait::until_true("no files", || {
@@ -382,7 +377,7 @@ pub(crate) fn kill_tasks_on_exit_stops_the_tasks() {
     host.cluster.put("t", &command(GATED));
     until_gated(&host.sandbox("t", 0));
     host.until_state("t", "Running");
-    let pid = pid_of(&host, "t", "pid");
+    let pid = started_pid(&host, "t");
     host.stop();
     assert!(!is_alive(pid));
     let status = &host.cluster.task("t")["status"];
@@ -414,7 +409,7 @@ pub(crate) fn a_run_stopped_with_its_agent_reports_that_reason() {
         host.cluster.put("t", &command(&["sh", "-c", script]));
         until_gated(&host.sandbox("t", 0));
         host.until_state("t", "Running");
-        let (pid, supervisor) = (pid_of(&host, "t", "pid"), pid_of(&host, "t", "claim"));
+        let (pid, supervisor) = (started_pid(&host, "t"), supervisor_pid(&host, "t"));
         host.stop();
         for signal in signals {
             send_signal(signal, supervisor);
@@ -435,7 +430,7 @@ pub(crate) fn a_run_whose_container_was_restarted_reports_that_reason() {
     until_gated(&host.sandbox("t", 0));
     host.until_state("t", "Running");
     host.kill();
-    let supervisor = pid_of(&host, "t", "claim");
+    let supervisor = supervisor_pid(&host, "t");
     send_signal("-KILL", supervisor);
     wait::until_true("its end", || !is_alive(supervisor));
     fs::write(host.data.path().join("first"), "another").unwrap();
@@ -446,16 +441,24 @@ pub(crate) fn a_run_whose_container_was_restarted_reports_that_reason() {
 
 /// A corrupt record does not keep the agent from starting.
 pub(crate) fn a_corrupt_record_affects_only_its_own_run() {
-    for damaged in ["spec.json", "claim", "pid", "killing", "reported"] {
+    for (damaged, offset) in [
+        ("spec", 4_096),
+        ("claim", 0),
+        ("pid", 128),
+        ("killing", 256),
+        ("reported", 384),
+    ] {
         let mut host = TestHost::started();
         for name in ["t", "other"] {
             host.cluster.put(name, &command(GATED));
             until_gated(&host.sandbox(name, 0));
             host.until_state(name, "Running");
         }
-        let pid = pid_of(&host, "t", "pid");
+        let pid = started_pid(&host, "t");
         host.kill();
-        fs::write(host.run_dir("t", 0).join(damaged), "{").unwrap();
+        let record = host.run_dir("t", 0).join("record");
+        let record = fs::File::options().write(true).open(record).unwrap();
+        record.write_all_at(b"{", offset).unwrap();
         host.start();
         open_gate(&host.sandbox("other", 0));
         assert_eq!(host.until_state("other", "Failed")["exitCode"], 7);
@@ -518,4 +521,19 @@ pub(crate) fn memory_beyond_the_limit_fails_the_task_for_that_reason() {
     task["spec"]["resources"] = json!({"cpus": "0.1", "mem": "32Mi"});
     host.cluster.put("hog", &task);
     assert_eq!(host.until_state("hog", "Failed")["reason"], "MemoryLimit");
+}
+
+pub(crate) fn a_run_without_output_leaves_five_inodes() {
+    let host = TestHost::started();
+    host.cluster.put("t", &command(&["true"]));
+    host.until_state("t", "Finished");
+    wait::until_true("the mark", || host.records("t").is_reported().unwrap());
+    let names = |dir| {
+        let entries = fs::read_dir(dir).unwrap();
+        let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name()));
+        names.sort();
+        names
+    };
+    assert_eq!(names(host.run_dir("t", 0)), ["record"]);
+    assert_eq!(names(host.sandbox("t", 0)), ["stderr", "stdout"]);
 }

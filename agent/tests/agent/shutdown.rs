@@ -7,7 +7,7 @@ use agent::{GRACE_MAX_DEFAULT, stop_tasks};
 use serde_json::{Value, json};
 
 use super::pod_host::{await_file, exec, exited, logged, process};
-use super::service::{is_alive, pid_of, send_signal};
+use super::service::{is_alive, send_signal, started_pid, supervisor_pid};
 use super::test_host::TestHost;
 use super::wait;
 
@@ -100,7 +100,7 @@ pub(crate) fn a_shutdown_limits_the_grace_period_with_or_without_the_agent() {
             host.kill();
         }
         stop_tasks(host.data.path(), Duration::from_secs(3)).unwrap();
-        assert!(!is_alive(pid_of(&host, "p", "pid")));
+        assert!(!is_alive(started_pid(&host, "p")));
         assert_eq!(host.file("log"), "up term");
         if !has_agent {
             host.start();
@@ -113,11 +113,11 @@ pub(crate) fn an_exit_with_0_after_sigterm_to_all_processes_is_no_success() {
     for policy in ["Never", "OnFailure"] {
         let mut host = start_pod(policy);
         host.stop();
-        let record: Value = serde_json::from_str(&host.file("../members/main.json")).unwrap();
-        let supervisor = pid_of(&host, "p", "claim");
+        let record = host.records("p").process_record("main").unwrap().unwrap();
+        let supervisor = supervisor_pid(&host, "p");
         send_signal("-STOP", supervisor);
         send_signal("-TERM", supervisor);
-        send_signal("-TERM", record["running"][0].as_i64().unwrap());
+        send_signal("-TERM", record.running.unwrap().0.into());
         host.until_file("log", "+main -main");
         send_signal("-CONT", supervisor);
         wait::until_true("the supervisor's end", || !is_alive(supervisor));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use runtime::edge::files::write_atomic;
 use serde_json::{Value, json};
 
 use super::image_host::{extended, pod};
@@ -101,6 +102,9 @@ pub(crate) fn an_unhealthy_sidecar_restarts_while_no_directive_can_be_written() 
         "containers": [process("main", "exec sleep 1000", json!({}))],
     }));
     host.until_file("log", "+side");
+    // Only a record with its own file needs disk space.
+    let directives = serde_json::to_vec(&host.records("p").directives().unwrap()).unwrap();
+    write_atomic(&host.run_dir("p", 0).join("pod.json"), &directives).unwrap();
     let draft = host.run_dir("p", 0).join("pod.json.draft");
     wait::until_true("the blocked draft", || std::fs::create_dir(&draft).is_ok());
     host.touch("sick");

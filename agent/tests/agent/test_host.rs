@@ -1,6 +1,6 @@
 //! An in-process agent with its own runtime, which can be killed at any moment.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use client::channel::ChannelFrame;
 use client::edge::socket;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
+use runtime::edge::files::run::RunDir;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -122,6 +123,11 @@ impl TestHost {
             .join(format!("{}.{attempt}", self.cluster.uid(name)))
     }
 
+    /// Returns the records of a task's first run.
+    pub(crate) fn records(&self, name: &str) -> RunDir {
+        RunDir::new(self.run_dir(name, 0))
+    }
+
     /// Returns the path at which the agent serves the log of a run.
     pub(crate) fn log_path(&self, name: &str, attempt: u32) -> String {
         format!("/v1/tasks/{}/{attempt}/log", self.cluster.uid(name))
@@ -226,33 +232,25 @@ impl Drop for TestHost {
         if self.agent.is_some() {
             self.kill();
         }
-        // The claim files identify the supervisors of commands that are still running.
+        // The claims identify the supervisors of commands that are still running.
         for entry in std::fs::read_dir(self.data.path().join("tasks"))
             .into_iter()
             .flatten()
             .flatten()
         {
-            for file in ["claim", "pid"] {
-                if !entry.path().join("exit").exists() {
-                    kill_pid_in_file(&entry.path().join(file));
-                }
+            let run = RunDir::new(entry.path());
+            if run.has_exit().unwrap_or(false) {
+                continue;
+            }
+            let claim = run.read_claim().ok().flatten();
+            let supervisor = claim.filter(|claim| !claim.forbids).map(|claim| claim.pid);
+            let command = run.started().ok().flatten().map(|started| started.pid);
+            for pid in supervisor.into_iter().chain(command) {
+                let _gone = std::process::Command::new("kill")
+                    .args(["-KILL", &pid.to_string()])
+                    .output();
             }
         }
-    }
-}
-
-fn kill_pid_in_file(file: &Path) {
-    let claim: Option<Value> = std::fs::read(file)
-        .ok()
-        .and_then(|text| serde_json::from_slice(&text).ok());
-    let forbids = claim.as_ref().is_some_and(|claim| claim["forbids"] == true);
-    if let Some(pid) = claim
-        .and_then(|claim| claim["pid"].as_i64())
-        .filter(|_| !forbids)
-    {
-        let _gone = std::process::Command::new("kill")
-            .args(["-KILL", &pid.to_string()])
-            .output();
     }
 }
 

@@ -11,6 +11,7 @@ use harness::multi_host::namespaces;
 use harness::prerequisite::Prerequisite;
 use harness::{TestError, TestResult, host, wait};
 use libtest_mimic::Trial;
+use runtime::edge::files::run::RunDir;
 use serde_json::{Value, json};
 
 use crate::executor::large_offer;
@@ -91,9 +92,8 @@ async fn check_limits(cluster: &mut TestCluster, framework: &mut TestScheduler) 
 }
 
 fn memory_limit_file(run: &Path) -> TestResult<Option<PathBuf>> {
-    let spec: Value = serde_json::from_slice(&fs::read(run.join("spec.json"))?)?;
-    let cgroups = spec["cgroups"].as_array().into_iter().flatten();
-    let cgroups = cgroups.filter_map(Value::as_str).map(Path::new);
+    let spec = RunDir::new(run.to_owned()).spec()?.unwrap_or_default();
+    let cgroups = spec.cgroups.iter();
     let files = ["memory.max", "memory.limit_in_bytes"];
     let mut files = cgroups.flat_map(|cgroup| files.map(|file| cgroup.join(file)));
     Ok(files.find(|file| file.exists()))

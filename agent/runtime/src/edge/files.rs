@@ -3,6 +3,7 @@
 pub mod data_dir;
 pub mod deleted_pods;
 pub mod run;
+pub mod running_runs;
 
 mod shared_sync;
 

@@ -6,11 +6,12 @@ mod reader;
 pub(crate) mod tails;
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use futures::Stream;
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use runtime::edge::files::run::RunDir;
 use runtime::edge::files::segments::LogSegments;
 use runtime::edge::kernel::inotify::FileWatcher;
 use tokio::sync::OwnedSemaphorePermit;
@@ -57,7 +58,7 @@ pub(crate) struct LogStream {
     merger: LogMerger,
     /// Set only when following the log: the file watcher and the run's record directory. That
     /// directory shows whether the run has exited.
-    watcher: Option<(FileWatcher, PathBuf)>,
+    watcher: Option<(FileWatcher, RunDir)>,
     /// The permit that counts this stream against the agent's limit on concurrent log streams.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -75,7 +76,7 @@ impl LogStream {
         let watcher = if options.follow {
             let watcher = FileWatcher::new();
             watcher.add_dir(run_dir)?;
-            Some((watcher, run_dir.to_path_buf()))
+            Some((watcher, RunDir::new(run_dir.to_path_buf())))
         } else {
             None
         };
@@ -147,7 +148,8 @@ impl LogStream {
     /// Returns the next chunk, and whether the log ends if that chunk is empty.
     fn read(&mut self) -> io::Result<(Bytes, bool)> {
         // Check for the exit before reading, so that the last read comes after the last write.
-        let has_exited = self.watcher.as_ref().is_none_or(|(_, run)| has_exited(run));
+        let followed = self.watcher.as_ref();
+        let has_exited = followed.map_or(Ok(true), |(_, run)| has_exited(run))?;
         let is_over = has_exited || self.merger.is_complete()?;
         Ok((self.merger.read()?, is_over))
     }
@@ -177,8 +179,8 @@ impl LogStream {
 
 /// Returns true if the run has exited. A missing run directory counts as exited, because it may be
 /// deleted before a slow client has read the whole log.
-fn has_exited(run_dir: &Path) -> bool {
-    run_dir.join("exit").exists() || !run_dir.exists()
+fn has_exited(run: &RunDir) -> io::Result<bool> {
+    Ok(run.has_exit()? || !run.path().exists())
 }
 
 #[cfg(test)]

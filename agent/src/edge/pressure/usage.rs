@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::io;
+use std::path::PathBuf;
 
 use runtime::disk_space::DiskShortage;
 use runtime::edge::files::data_dir::AgentDataDir;
@@ -151,7 +151,7 @@ impl RunUsageMeter {
     }
 
     fn refresh(&mut self, data_dir: &AgentDataDir) -> io::Result<()> {
-        let live = live_runs(data_dir.root())?;
+        let live = data_dir.running_runs()?;
         self.runs.retain(|id, _| live.contains(id));
         for id in live {
             if !self.runs.contains_key(&id) {
@@ -161,24 +161,6 @@ impl RunUsageMeter {
         }
         Ok(())
     }
-}
-
-/// Lists the runs that have started and not exited.
-pub(crate) fn live_runs(data_dir: &Path) -> io::Result<BTreeSet<RunId>> {
-    let mut found = BTreeSet::new();
-    for entry in fs::read_dir(data_dir.join("tasks"))? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
-        let has = |record: &str| entry.path().join(record).exists();
-        if let Some(id) = id
-            && has("pid")
-            && !has("exit")
-        {
-            found.insert(id);
-        }
-    }
-    Ok(found)
 }
 
 impl MeteredRun {
@@ -262,7 +244,8 @@ pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir, usage: impl Fn(&RunId)
         let requested = data_dir.run(&id).spec().ok()??.requests?.disk;
         (requested > 0).then(|| usage(&id).min(requested))
     };
-    live_runs(data_dir.root())
+    data_dir
+        .running_runs()
         .into_iter()
         .flatten()
         .filter_map(charged)
@@ -271,7 +254,7 @@ pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir, usage: impl Fn(&RunId)
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
+    use std::fs::{self, File};
 
     use runtime::RunSpec;
 

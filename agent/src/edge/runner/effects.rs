@@ -531,7 +531,7 @@ mod tests {
         data_dir.run(&id).create(&RunSpec::default()).unwrap();
         data_dir.run(&id).write_pid(&started).unwrap();
         // Makes the kill record unwritable, as on a full disk.
-        std::fs::create_dir(data_dir.run(&id).path().join("killing.draft")).unwrap();
+        std::fs::create_dir(data_dir.run(&id).path().join("killing")).unwrap();
         let deadline_ms = 0;
         let stop = StopReason::Requested;
         runner.perform(Effect::Terminate(id, Kill { deadline_ms, stop }));

@@ -1,7 +1,7 @@
 //! Measures the Pods for the kubelet's pages of metrics.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -21,7 +21,6 @@ use tokio::task::spawn_blocking;
 
 use super::{StreamingState, usage};
 use crate::edge::http::metrics::MEDIA_TYPE;
-use crate::edge::pressure::live_runs;
 use crate::lifecycle::status::container_id;
 use crate::pod_stats::{CgroupStats, ContainerStats, NodeStats, PodStats};
 
@@ -69,7 +68,7 @@ async fn handle(
 
 fn measure(data_dir: &AgentDataDir, usage: &AgentUsage, name: String) -> io::Result<NodeStats> {
     let disk = disk_space::measure(data_dir.root())?;
-    let runs = live_runs(data_dir.root())?;
+    let runs = data_dir.running_runs()?;
     let memory = read_or_empty(Path::new("/proc/meminfo"));
     let bytes = |name| field(&memory, name).unwrap_or(0) << 10;
     Ok(NodeStats {
@@ -119,7 +118,7 @@ fn pod_stats(data_dir: &AgentDataDir, id: &RunId, tasks: &[TaskUsage]) -> Option
             id: container_id(&uid, name, instance.number),
             // Dashboards drop the series without an image, which those of a `process` Pod would be.
             image: image.unwrap_or_else(|| "process".to_owned()),
-            started: modified(&dir.path().join(format!("{name}.instances"))),
+            started: to_timestamp(dir.process_record(name).ok()??.started_us?),
             cgroup: cgroup_stats(&container.usage, own),
         })
     });
@@ -130,7 +129,7 @@ fn pod_stats(data_dir: &AgentDataDir, id: &RunId, tasks: &[TaskUsage]) -> Option
         pid.map(|pid| format!("/proc/{pid}/net/dev"))
     };
     Some(PodStats {
-        started: modified(&dir.path().join("pid")),
+        started: to_timestamp(dir.started().ok()??.at_us),
         cgroup: cgroup_stats(&task.usage, &spec.cgroups),
         interfaces: interfaces
             .map(|path| read_or_empty(Path::new(&path)))
@@ -159,9 +158,6 @@ fn cgroup_stats(usage: &ResourceUsageSample, cgroups: &[PathBuf]) -> CgroupStats
     }
 }
 
-fn modified(path: &Path) -> Timestamp {
-    let time = fs::metadata(path).and_then(|file| file.modified());
-    time.ok()
-        .and_then(|it| it.try_into().ok())
-        .unwrap_or_default()
+fn to_timestamp(unix_us: i64) -> Timestamp {
+    Timestamp::from_microsecond(unix_us).unwrap_or_default()
 }

@@ -1,9 +1,8 @@
 //! Resource usage of the host and its tasks, for `stoa top`.
 
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{fs, io};
 
 use axum::Json;
 use axum::extract::State;
@@ -52,18 +51,13 @@ fn measure(data_dir: &AgentDataDir, history: &mut CpuHistory) -> io::Result<Agen
     let mut tasks = Vec::new();
     let mut started_us = Vec::new();
     let mut tree = None;
-    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
-        let entry = entry?;
-        let id = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse::<RunId>().ok());
-        // Skip runs that exit during the measurement.
-        if let Some(task) = id.and_then(|id| task_usage(data_dir, &id, &mut tree))
-            && let Ok(started) = fs::metadata(entry.path().join("pid"))
+    for id in data_dir.running_runs()? {
+        // Skip runs that are removed during the measurement.
+        if let Some(task) = task_usage(data_dir, &id, &mut tree)
+            && let Ok(Some(started)) = data_dir.run(&id).started()
         {
             tasks.push(task);
-            started_us.push(started.mtime() * 1_000_000 + started.mtime_nsec() / 1_000);
+            started_us.push(started.at_us);
         }
     }
     let mut usage = AgentUsage {
@@ -76,14 +70,14 @@ fn measure(data_dir: &AgentDataDir, history: &mut CpuHistory) -> io::Result<Agen
     Ok(usage)
 }
 
-/// Returns a run's usage, or `None` if it is not running. The first run without cgroups reads `tree`.
+/// Returns a run's usage, or `None` if it has exited. The first run without cgroups reads `tree`.
 fn task_usage(
     data_dir: &AgentDataDir,
     id: &RunId,
     tree: &mut Option<ProcessTree>,
 ) -> Option<TaskUsage> {
     let dir = data_dir.run(id);
-    if dir.path().join("exit").exists() || !dir.path().join("pid").exists() {
+    if dir.has_exit().ok()? {
         return None;
     }
     let spec = dir.spec().ok()??;
@@ -114,7 +108,7 @@ fn supervisor(dir: &RunDir) -> Option<i32> {
         .ok()
         .filter(|found| found.start_ticks == started.ticks)?;
     // A plain command records its own PID.
-    Some(if dir.has_plans() {
+    Some(if dir.has_plans().ok()? {
         process.pid
     } else {
         process.parent

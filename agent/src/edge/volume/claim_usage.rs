@@ -17,7 +17,6 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::{CsiVolumes, PersistentVolumes, VolumeManager};
-use crate::edge::pressure::live_runs;
 use crate::metrics_page::MetricsPage;
 use crate::volume::usage::{VolumeAmounts, VolumeStats};
 
@@ -88,7 +87,7 @@ impl ClaimUsages {
 impl VolumeManager {
     /// Measures the claims of the runs that an earlier agent has started. Blocks.
     pub(super) fn monitor_recovered_claims(&self) {
-        for id in live_runs(self.data_dir.root()).unwrap_or_default() {
+        for id in self.data_dir.running_runs().unwrap_or_default() {
             if let Ok(Some(spec)) = self.data_dir.run(&id).spec()
                 && let Some(pod) = &spec.container_spec
             {

@@ -67,7 +67,12 @@ impl CrashPoint {
     }
 
     fn is_reached(self, agent: &Path, run: &str) -> bool {
-        let record = |name: &str| agent.join("tasks").join(run).join(name).exists();
+        let dir = agent.join("tasks").join(run);
+        let slots = fs::read_to_string(dir.join("record")).unwrap_or_default();
+        let record = |name: &str| {
+            let mut slots = slots.split(['\0', '\n']);
+            slots.any(|slot| slot.split(' ').next() == Some(name)) || dir.join(name).exists()
+        };
         let is_connected = || agent.join("networks").join(run).exists();
         match self {
             Self::Pulling => {

@@ -1,5 +1,6 @@
 //! The agent's data directory, locked so that only one agent uses it.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -10,6 +11,7 @@ use rustix::fs::FlockOperation;
 
 use super::executor_limits::ExecutorLimits;
 use super::run::RunDir;
+use super::running_runs::RunningRuns;
 use super::shared_sync::SharedSync;
 use super::user_ids::UserIds;
 use super::{sync_dir, tree};
@@ -30,6 +32,7 @@ pub struct AgentDataDir {
     pub(crate) user_ids: UserIds,
     /// The current limits of Mesos executors.
     pub executor_limits: ExecutorLimits,
+    running: RunningRuns,
     /// The sync of `tasks`.
     runs_sync: SharedSync,
     /// The flock, held until the agent exits.
@@ -60,6 +63,7 @@ impl AgentDataDir {
         Ok(Self {
             user_ids: UserIds::new(&root),
             executor_limits: ExecutorLimits::default(),
+            running: RunningRuns::default(),
             runs_sync: SharedSync::default(),
             root,
             log_limits: LogRotation::default(),
@@ -140,7 +144,13 @@ impl AgentDataDir {
     /// Like [`RunDir::create`], but runs that are created at the same time share one fsync.
     pub(crate) fn create_run(&self, id: &RunId, spec: &RunSpec) -> io::Result<()> {
         self.run(id).write_checkpoint(spec)?;
+        self.running.forget(id);
         self.runs_sync.run(|| sync_dir(&self.root.join("tasks")))
+    }
+
+    /// Lists the runs that have started and not exited.
+    pub fn running_runs(&self) -> io::Result<BTreeSet<RunId>> {
+        self.running.list(&self.root)
     }
 
     /// Returns a run's sandbox, which may not exist.
@@ -153,6 +163,7 @@ impl AgentDataDir {
         for path in [self.run(id).path(), &self.sandbox(id)] {
             remove_tree(path)?;
         }
+        self.running.forget(id);
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tracing::{info, warn};
 
@@ -114,15 +114,16 @@ fn sandbox_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandida
     // Skip a run whose exit has not been reported yet, because the servers may still query that
     // run.
     let is_over = records.is_reported().unwrap_or(false);
-    let ended = fs::metadata(records.path().join("exit")).and_then(|end| end.modified());
+    let end = records.exit().ok().flatten();
     let is_empty = non_log_entries(&data_dir.sandbox(id)).next().is_none();
-    match ended {
-        Ok(last_used) if is_over && !is_empty => vec![ReclaimCandidate {
-            last_used,
+    match end {
+        Some(end) if is_over && !is_empty => vec![ReclaimCandidate {
+            last_used: SystemTime::UNIX_EPOCH
+                + Duration::from_micros(end.finished_us.unsigned_abs()),
             id: id.clone(),
             kind: ReclaimKind::SandboxFiles,
         }],
-        Ok(_) | Err(_) => vec![],
+        Some(_) | None => vec![],
     }
 }
 
@@ -180,7 +181,6 @@ pub fn clear_except_logs(sandbox: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::time::Duration;
 
     use super::*;
     use crate::{ExitCause, RunExit, RunSpec};
@@ -203,10 +203,9 @@ mod tests {
         };
         date(&sandbox.join("stdout.1"));
         if is_over {
-            let end = RunExit::without_start(ExitCause::Forgotten, 1);
+            let end = RunExit::without_start(ExitCause::Forgotten, 1_000 - age_s.cast_signed());
             records.write_exit(&end).unwrap();
             records.mark_reported().unwrap();
-            date(&records.path().join("exit"));
         }
         id
     }

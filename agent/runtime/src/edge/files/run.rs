@@ -6,11 +6,13 @@
 //! - `killing`: the reason and deadline of a kill
 //! - `exit`: the exit status
 //! - `reported`: the servers have the final status
-//! - `paused`: the freezer cgroup
 //!
 //! A run that is more than a plain command also has `plans.json` (how to start each process) and
 //! `members/NAME.json` (the status of each process). For such a run, `pid` names the supervisor,
 //! which stops the processes in order.
+//!
+//! Usually all of them are in one file (`run/storage.rs`). The file `paused` names the freezer
+//! cgroup while the run is frozen.
 //!
 //! Only the directory's creation (before anything starts) and the exit status are always fsynced.
 //! After a reboot, any other record may be missing, corrupt or outdated (`run/reboot.rs`). If a
@@ -20,23 +22,29 @@
 //! prevent stopping, finishing or deleting the run.
 
 mod directives;
+mod names;
 mod reboot;
+mod record_file;
+mod storage;
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use manifests::codec;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{preallocate, replace_json, sync_dir, write_atomic, write_private};
+use self::names::{CLAIM, EXIT, KILL, PID, PLANS, PREPARED, PROBES, REPORTED, SPEC};
+use super::{remove_if_present, replace_json, sync_dir};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::edge::files::unless_corrupt;
 use crate::edge::kernel::{clock, procs};
 use crate::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
+
+/// The entries of a run's directory that change when the run starts or gets a kill record.
+pub const START_AND_KILL_FILES: &[&str] = &[record_file::FILE_NAME, PID, KILL];
 
 /// Records which process decided whether a run starts: either a supervisor that starts the run, or
 /// the agent that forbids the start.
@@ -96,16 +104,12 @@ impl RunDir {
         self.0.join("changes")
     }
 
-    /// Creates the directory and preallocates the records that are written after the run starts.
-    pub(crate) fn preallocate(&self) -> io::Result<()> {
+    /// Creates the directory, unless it exists.
+    pub(crate) fn ensure_dir(&self) -> io::Result<()> {
         match fs::create_dir(&self.0) {
-            Err(e) if e.kind() == ErrorKind::AlreadyExists => {}
-            created => created?,
+            Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created,
         }
-        let later = ["exit", "killing", "reported", "forbid"];
-        later
-            .into_iter()
-            .try_for_each(|name| preallocate(&self.0.join(name)))
     }
 
     /// Creates the run's directory and checkpoints the spec. The directory entry is durable on
@@ -121,67 +125,53 @@ impl RunDir {
             Err(e) if e.kind() == ErrorKind::AlreadyExists && !self.has_spec()? => {}
             other => other?,
         }
-        self.write_record("spec.json", spec)
+        self.preallocate(spec)?;
+        self.write_record(SPEC, spec)
+    }
+
+    /// Removes the checkpoint, without which no supervisor starts the run.
+    pub(crate) fn remove_checkpoint(&self) -> io::Result<()> {
+        self.remove(SPEC)
     }
 
     /// Reads the checkpoint.
     pub fn spec(&self) -> io::Result<Option<RunSpec>> {
-        self.read("spec.json")
+        self.read(SPEC)
     }
 
     fn has_spec(&self) -> io::Result<bool> {
         Ok(unless_corrupt(self.spec())?.flatten().is_some())
     }
 
-    /// Claims the run. Returns false if it is already claimed. At most one claim succeeds, because
-    /// `link` never overwrites.
-    pub fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
-        // When the agent forbids a start, it stages its claim in a preallocated file. Each
-        // supervisor uses its own staging file, because several supervisors may race.
-        let staging = self.0.join(if claim.forbids {
-            "forbid.draft".to_owned()
-        } else {
-            format!("claim.{}", claim.pid)
-        });
-        write_private(&staging, &to_json(claim)?)?;
-        let linked = fs::hard_link(&staging, self.0.join("claim"));
-        fs::remove_file(&staging)?;
-        match linked {
-            Ok(()) => Ok(true),
-            Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-
     /// Reads the claim. Returns `None` while any supervisor may still start the run.
     pub fn read_claim(&self) -> io::Result<Option<RunClaim>> {
-        self.read("claim")
+        self.read(CLAIM)
     }
 
     /// Records the run's start.
     pub fn write_pid(&self, started: &Started) -> io::Result<()> {
-        self.write_record("pid", started)
+        self.write_record(PID, started)
     }
 
     /// Reads the run's start. Returns `None` before it.
     pub fn started(&self) -> io::Result<Option<Started>> {
-        self.read("pid")
+        self.read(PID)
     }
 
     /// Writes the launch plans. Call it before the supervisor starts. The plans' environment
     /// variables may contain secrets.
     pub fn write_plans(&self, plans: &[ProcessPlan]) -> io::Result<()> {
-        self.write_record(PLANS_FILE, &plans)
+        self.write_record(PLANS, &plans)
     }
 
     /// Reads the launch plans. Returns `None` for a plain command.
     pub fn plans(&self) -> io::Result<Option<Vec<ProcessPlan>>> {
-        self.read(PLANS_FILE)
+        self.read(PLANS)
     }
 
     /// Returns true if the run has launch plans, that is, if it is not a plain command.
-    pub fn has_plans(&self) -> bool {
-        self.0.join(PLANS_FILE).exists()
+    pub fn has_plans(&self) -> io::Result<bool> {
+        self.has(PLANS)
     }
 
     /// Creates the directory for per-process records.
@@ -231,20 +221,28 @@ impl RunDir {
 
     /// Writes the exit record, which is durable on return.
     pub fn write_exit(&self, end: &RunExit) -> io::Result<()> {
-        write_atomic(&self.0.join("exit"), &to_json(end)?)
+        self.write_durably(EXIT, EXIT, end)
     }
 
     /// Like [`Self::write_exit`], for a run whose supervisor may be writing its own exit record at
     /// the same time. The two must not share a temporary file.
     pub(crate) fn write_exit_concurrently(&self, end: &RunExit) -> io::Result<()> {
-        let own = self.0.join("exit.inferred");
-        write_atomic(&own, &to_json(end)?)?;
-        fs::rename(own, self.0.join("exit"))
+        self.write_durably(EXIT, "exit.inferred", end)
     }
 
     /// Reads the exit record. Returns `None` until the run has ended.
     pub fn exit(&self) -> io::Result<Option<RunExit>> {
-        self.read("exit")
+        self.read(EXIT)
+    }
+
+    /// Returns true if the run has an exit record, even a corrupt one.
+    pub fn has_exit(&self) -> io::Result<bool> {
+        self.has(EXIT)
+    }
+
+    /// Returns true if the run has a record of its start, even a corrupt one.
+    pub(super) fn has_started(&self) -> io::Result<bool> {
+        self.has(PID)
     }
 
     /// Returns true if the run has exited or its directory no longer exists.
@@ -254,7 +252,7 @@ impl RunDir {
 
     /// Records the freezer cgroup, before the run is frozen.
     pub(crate) fn write_paused(&self, paused: &FreezeRecord) -> io::Result<()> {
-        self.write_record(PAUSED_FILE, paused)
+        replace_json(&self.0.join(PAUSED_FILE), serde_json::to_vec(paused)?)
     }
 
     /// Reads the freeze record, if the run is frozen.
@@ -269,56 +267,52 @@ impl RunDir {
 
     /// Removes the freeze record.
     pub(crate) fn clear_paused(&self) -> io::Result<()> {
-        match fs::remove_file(self.0.join(PAUSED_FILE)) {
-            Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        remove_if_present(&self.0.join(PAUSED_FILE))
     }
 
     /// Records a kill. Call it before any signal is sent.
     pub fn write_kill(&self, kill: &Kill) -> io::Result<()> {
-        self.write_record("killing", kill)
+        self.write_record(KILL, kill)
     }
 
-    /// Makes the kill record durable. Fails if there is none.
+    /// Makes the kill record durable, if there is one.
     pub(crate) fn sync_kill_record(&self) -> io::Result<()> {
-        fs::File::open(self.0.join("killing"))?.sync_all()
+        self.sync(KILL)
     }
 
     /// Reads the kill in progress, in any format that it has had.
     pub fn kill_record(&self) -> io::Result<Option<Kill>> {
-        Ok(self
-            .read::<KillRecord>("killing")?
-            .map(KillRecord::into_kill))
+        Ok(self.read::<KillRecord>(KILL)?.map(KillRecord::into_kill))
     }
 
     /// Records that the servers have the final status.
     pub fn mark_reported(&self) -> io::Result<()> {
-        self.write_record("reported", &true)
+        self.write_record(REPORTED, &true)
     }
 
-    pub(crate) fn is_reported(&self) -> io::Result<bool> {
-        Ok(self.read::<bool>("reported")?.unwrap_or(false))
+    /// Returns true if the servers have the final status.
+    pub fn is_reported(&self) -> io::Result<bool> {
+        Ok(self.read::<bool>(REPORTED)?.unwrap_or(false))
     }
 
     /// Reads the resources that were prepared for the run before it started.
     pub fn prepared(&self) -> io::Result<Option<PreparedResources>> {
-        self.read("gathered.json")
+        self.read(PREPARED)
     }
 
     /// Records the prepared resources, which may contain secrets.
     pub fn write_prepared(&self, prepared: &PreparedResources) -> io::Result<()> {
-        self.write_record("gathered.json", prepared)
+        self.write_record(PREPARED, prepared)
     }
 
     /// Reads the probe results of the run's processes.
     pub fn probe_state<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
-        self.read("health.json")
+        self.read(PROBES)
     }
 
     /// Saves the probe results for the next agent process.
     pub fn write_probe_state(&self, health: &impl Serialize) -> io::Result<()> {
-        self.write_record("health.json", health)
+        self.write_record(PROBES, health)
     }
 
     /// Permanently forbids the run's start and writes its exit record. Returns false if a
@@ -338,22 +332,7 @@ impl RunDir {
         self.write_exit(&RunExit::without_start(cause, now_us))
             .map(|()| true)
     }
-
-    /// Replaces a record without fsync, so a power loss may revert or corrupt it.
-    fn write_record<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        replace_json(&self.0.join(name), to_json(value)?)
-    }
-
-    fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
-        match fs::read(self.0.join(name)) {
-            Ok(bytes) => Ok(Some(codec::from_slice(&bytes)?)),
-            Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(e),
-        }
-    }
 }
-
-const PLANS_FILE: &str = "plans.json";
 
 const PAUSED_FILE: &str = "paused";
 
@@ -369,7 +348,7 @@ fn process_record_path(process: &str) -> io::Result<String> {
     Ok(format!("{PROCESS_DIR}/{process}.json"))
 }
 
-/// Every format that the `killing` file has had.
+/// Every format that the `killing` record has had.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum KillRecord {
@@ -394,6 +373,5 @@ impl KillRecord {
     }
 }
 
-fn to_json<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    Ok(serde_json::to_vec(value)?)
-}
+#[cfg(test)]
+mod tests;

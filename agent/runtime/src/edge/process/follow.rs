@@ -1,8 +1,8 @@
 //! Spawns a run's supervisor, or finds the supervisor again after an agent restart. Tracks the
 //! supervisor until the run finishes.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use super::{cgroup, freezer, kill};
-use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::files::run::{RunClaim, RunDir, START_AND_KILL_FILES};
 use crate::edge::files::{unless_corrupt, unless_disk_full};
 use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::kernel::readonly_exe::ReadOnlyExe;
@@ -142,7 +142,7 @@ pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Op
         return Ok(Some(started));
     }
     let changes = FileWatcher::new();
-    changes.add_entries(dir.path(), &["pid"])?;
+    changes.add_entries(dir.path(), START_AND_KILL_FILES)?;
     let Some(descriptor) = claimant_pidfd(claim)? else {
         return dir.started();
     };
@@ -286,10 +286,7 @@ pub fn forbid_start(dir: &RunDir) -> io::Result<bool> {
     }
     let spec = spec_or_default(dir)?;
     cgroup::destroy(&spec.cgroups);
-    match fs::remove_file(dir.path().join("spec.json")) {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
-        Ok(()) | Err(_) => Ok(true),
-    }
+    dir.remove_checkpoint().map(|()| true)
 }
 
 /// Reads a run's checkpointed spec. Returns an empty spec if it is missing or corrupt.

@@ -49,7 +49,7 @@ pub fn reset(dir: &RunDir, downtime: DowntimeCause) -> io::Result<()> {
             unless_disk_full(marked, ())?;
         }
     }
-    unless_disk_full(dir.preallocate(), ())?;
+    unless_disk_full(dir.preallocate(&spec), ())?;
     dir.release_claim(matches!(
         downtime,
         DowntimeCause::Rebooted | DowntimeCause::Restarted
@@ -64,7 +64,7 @@ pub fn forget_preparations(data_dir: &AgentDataDir) -> io::Result<()> {
     };
     for entry in entries {
         let dir = RunDir::new(entry?.path());
-        if dir.has_directives() && may_resume(&dir, &follow::spec_or_default(&dir)?)? {
+        if dir.has_directives()? && may_resume(&dir, &follow::spec_or_default(&dir)?)? {
             dir.release_claim(true)?;
             // Its user could not read these, which would fail a copy or an archive of the directory.
             let _emptied_at_next_start = tree::remove(&dir.writable_layers());

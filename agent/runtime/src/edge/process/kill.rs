@@ -23,7 +23,7 @@ pub(crate) fn kill_all(pids: &[i32]) {
 /// Stops a run gracefully with SIGTERM. If the run has launch plans (it is not a plain command),
 /// the signal goes to its supervisor, which stops the containers in order.
 pub fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
-    if dir.has_plans() {
+    if dir.has_plans()? {
         let _has_ended = signal_leader(started, Signal::TERM);
     } else {
         terminate(started, &follow::spec_or_default(dir)?);
@@ -35,7 +35,7 @@ pub fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
 /// so that it can record the exit.
 pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
     let spec = follow::spec_or_default(dir)?;
-    if dir.has_plans() {
+    if dir.has_plans()? {
         signal_containers(started, &spec, Signal::KILL)?;
     } else if spec.cgroups.is_empty() {
         // The command may have exited, and left its children to use the grace period.
@@ -51,7 +51,7 @@ pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
 pub fn suspend(dir: &RunDir) -> io::Result<()> {
     if let Some(started) = dir.started()? {
         let spec = follow::spec_or_default(dir)?;
-        if dir.has_plans() {
+        if dir.has_plans()? {
             signal_containers(&started, &spec, Signal::STOP)?;
         } else {
             signal_run(&started, &spec, Signal::STOP);

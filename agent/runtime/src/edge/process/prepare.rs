@@ -48,7 +48,7 @@ pub fn prepare(
         .and_then(|()| command_steps(&spec, &host::features()).map_err(io::Error::other));
     let written = planned.and_then(|steps| {
         spec.steps = steps;
-        data_dir.run(id).preallocate()?;
+        data_dir.run(id).ensure_dir()?;
         namespace_user::provision(&spec)?;
         spec.container_spec
             .iter()
@@ -109,7 +109,7 @@ pub fn repair(data_dir: &AgentDataDir, id: &RunId, spec: &RunSpec) -> io::Result
     let mut containers = spec.container_spec.iter().flat_map(|run| &run.containers);
     let was_launched = containers.any(|one| LogInstances::new(dir.path(), &one.spec.name).exists());
     if was_launched {
-        dir.preallocate()?;
+        dir.preallocate(spec)?;
         // statvfs does not show how many of the reserved blocks this user may take.
         let probe = dir.path().join("space.draft");
         fs::write(&probe, vec![0_u8; LAUNCH_BYTES]).and(fs::remove_file(&probe))?;

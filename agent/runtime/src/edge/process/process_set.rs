@@ -160,7 +160,7 @@ impl<'a> SupervisedRun<'a> {
             has_oom_kill: false,
             was_stopped: false,
             policy,
-            directed: DirectedRun::default(),
+            directed: DirectedRun::new(dir, spec)?,
         };
         run.apply_directives(directives, plans)?;
         Ok(run)

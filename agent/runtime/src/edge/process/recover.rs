@@ -96,7 +96,7 @@ fn recover_run(
         warn!(run = %id, %error, "cannot resume a paused run");
     }
     let spec = unless_corrupt(dir.spec())?;
-    let is_claim_lost = remove_corrupt_records(dir)?;
+    let is_claim_lost = dir.remove_corrupt_records()?;
     let is_lost = downtime == DowntimeCause::Rebooted || is_claim_lost;
     if !is_lost && spec == Some(None) {
         discard(dir.path());
@@ -151,25 +151,6 @@ fn recover_run(
     }))
 }
 
-/// Removes a run's corrupt records. Returns true if the claim record was corrupt; it is then
-/// unknown whether the run has a supervisor.
-fn remove_corrupt_records(dir: &RunDir) -> io::Result<bool> {
-    let is_claim_lost = unless_corrupt(dir.read_claim())?.is_none();
-    for (name, is_damaged) in [
-        ("exit", unless_corrupt(dir.exit())?.is_none()),
-        ("claim", is_claim_lost),
-        ("pid", unless_corrupt(dir.started())?.is_none()),
-        ("killing", unless_corrupt(dir.kill_record())?.is_none()),
-        ("reported", unless_corrupt(dir.is_reported())?.is_none()),
-    ] {
-        if is_damaged {
-            warn!(run = %dir.path().display(), name, "removing a corrupt run record");
-            fs::remove_file(dir.path().join(name))?;
-        }
-    }
-    Ok(is_claim_lost)
-}
-
 /// Removes the leftovers of unknown or finished runs. Every host resource of a run is named after
 /// the run, so unrelated resources are not touched. This list shows each resource and the function
 /// that removes it:
@@ -188,7 +169,8 @@ pub fn remove_leftovers(parent: &AgentDataDir, cgroups: &Cgroups) -> io::Result<
     let is_known = |name: &str| tasks.join(name).exists();
     // A finished run needs no cgroups, but its supervisor may have been killed before it could
     // remove them.
-    let may_run = |name: &str| is_known(name) && !tasks.join(name).join("exit").exists();
+    let has_exit = |name: &str| RunDir::new(tasks.join(name)).has_exit().unwrap_or(false);
+    let may_run = |name: &str| is_known(name) && !has_exit(name);
     cgroup::destroy(&cgroups.orphans(may_run));
     if let Some(parent) = cgroups.parent() {
         freezer::remove_leftovers(parent);

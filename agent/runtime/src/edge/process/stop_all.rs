@@ -149,7 +149,7 @@ impl StoppingRun {
             warn!(run = %dir.path().display(), %error, "cannot write the run's kill record");
         }
         // A supervisor signals each container only once. A plain command would get a second signal.
-        let is_signalled = earlier.is_some() && !dir.has_plans();
+        let is_signalled = earlier.is_some() && !dir.has_plans().unwrap_or(true);
         Self {
             dir,
             kill,

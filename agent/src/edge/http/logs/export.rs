@@ -16,6 +16,7 @@ use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use runtime::edge::files::segments::{LogPosition, LogSegments};
+use runtime::edge::process::follow::spec_or_default;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -157,14 +158,12 @@ impl PodLogExporter {
         let mut has_more = false;
         let records = pod_log_records(&self.data_dir).join(pod.dir_name());
         // Ephemeral containers are added while the Pod runs.
-        for entry in fs::read_dir(run.path())?.flatten() {
-            let name = entry.file_name();
-            let Some(container) = name
-                .to_str()
-                .and_then(|name| name.strip_suffix(".instances"))
-            else {
+        let spec = spec_or_default(&run)?;
+        for container in spec.container_spec.iter().flat_map(|run| &run.containers) {
+            let container = container.spec.name.as_str();
+            if !LogInstances::new(run.path(), container).exists() {
                 continue;
-            };
+            }
             let record = records.join(container).with_extension(RECORD_EXTENSION);
             let stored = || {
                 fs::read(&record)

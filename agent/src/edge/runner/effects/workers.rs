@@ -26,7 +26,7 @@ impl EffectRunner {
     /// another start and returns true.
     pub(super) async fn reset_if_interrupted(&self, id: &RunId) -> io::Result<bool> {
         let dir = self.data_dir.run(id);
-        if !dir.has_directives() || !interrupted::is_interrupted(&dir)? {
+        if !dir.has_directives()? || !interrupted::is_interrupted(&dir)? {
             return Ok(false);
         }
         info!(run = %id, "the Pod's supervisor has exited before the Pod has ended");

@@ -1,15 +1,14 @@
 //! Records which part of a log belongs to which instance of a Pod's container, that is, to which
 //! of its starts. All instances write to the same log files.
 
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
-use manifests::codec;
 use serde::{Deserialize, Serialize};
 
+use crate::edge::files::run::RunDir;
 use crate::edge::files::segments::LogPosition;
-use crate::edge::files::write_private;
+use crate::edge::files::unless_corrupt;
 
 /// Number of instances in a record. Clients can request the last two. The others let a slow client
 /// finish the log that it has started to read.
@@ -26,29 +25,32 @@ pub struct LogInstance {
     pub end: Option<[LogPosition; 2]>,
 }
 
-/// The record of a container's latest instances: `NAME.instances` in the run's record directory.
+/// The record of a container's latest instances: `NAME.instances` among the run's records.
 #[derive(Clone, Debug)]
-pub struct LogInstances(PathBuf);
+pub struct LogInstances {
+    dir: RunDir,
+    name: String,
+}
 
 impl LogInstances {
     /// Names a container's marks in its run's record directory.
     pub fn new(records: &Path, container: &str) -> Self {
-        Self(records.join(format!("{container}.instances")))
+        Self {
+            dir: RunDir::new(records.to_path_buf()),
+            name: format!("{container}.instances"),
+        }
     }
 
     /// Returns true if a supervisor has begun to start the container.
     pub fn exists(&self) -> bool {
-        self.0.exists()
+        self.dir.has(&self.name).unwrap_or(false)
     }
 
     /// Returns the instances, oldest first.
     pub fn read(&self) -> io::Result<Vec<LogInstance>> {
-        match fs::read(&self.0) {
-            // The record is not fsynced, so a power loss can corrupt it.
-            Ok(bytes) => Ok(codec::from_slice(&bytes).unwrap_or_default()),
-            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(e) => Err(e),
-        }
+        // The record is not fsynced, so a power loss can corrupt it.
+        let all = unless_corrupt(self.dir.read(&self.name))?;
+        Ok(all.flatten().unwrap_or_default())
     }
 
     /// Records that a new instance starts at these positions.
@@ -79,10 +81,8 @@ impl LogInstances {
         self.write(&all)
     }
 
-    /// Replaces the record by a rename, which wakes the clients that follow the log.
+    /// This wakes the clients that follow the log.
     fn write(&self, all: &[LogInstance]) -> io::Result<()> {
-        let staging = self.0.with_extension("instances.draft");
-        write_private(&staging, &serde_json::to_vec(all)?)?;
-        fs::rename(staging, &self.0)
+        self.dir.write_record(&self.name, &all)
     }
 }

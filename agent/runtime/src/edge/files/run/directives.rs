@@ -4,35 +4,39 @@
 //! - `members/NAME.message`: the file behind a container's `terminationMessagePath`
 //! - `members/NAME.attached`: a client has attached to the stdin of a container with `stdinOnce`
 
-use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::PathBuf;
 
-use super::{PLANS_FILE, PROCESS_DIR, RunDir, to_json};
+use super::names::{CLAIM, DIRECTIVES, KILL, PID, PLANS, PREPARED, PROBES, SPEC};
+use super::{PROCESS_DIR, RunDir};
 use crate::RunSpec;
 use crate::container_spec::RunDirectives;
-use crate::edge::files::write_atomic;
 
 impl RunDir {
     /// Returns true if the run's worker has written directives.
-    pub fn has_directives(&self) -> bool {
-        self.0.join("pod.json").exists()
+    pub fn has_directives(&self) -> io::Result<bool> {
+        self.has(DIRECTIVES)
     }
 
     /// Reads the agent's directives.
     pub fn directives(&self) -> io::Result<Option<RunDirectives>> {
-        self.read("pod.json")
+        self.read(DIRECTIVES)
     }
 
     /// Replaces the directives. A running supervisor reads them once it is notified.
     pub fn write_directives(&self, directives: &RunDirectives) -> io::Result<()> {
-        self.write_record("pod.json", directives)
+        self.write_record(DIRECTIVES, directives)
     }
 
     /// Replaces the checkpoint of a Pod that has changed. It is fsynced, because a Pod that loses
     /// its checkpoint also loses the history of its containers.
     pub fn replace_spec(&self, spec: &RunSpec) -> io::Result<()> {
-        write_atomic(&self.0.join("spec.json"), &to_json(spec)?)
+        self.write_own_file(SPEC, SPEC, &serde_json::to_vec(spec)?)
+    }
+
+    /// Returns false if the checkpoint is certainly the one with which the run was created.
+    pub(crate) fn may_have_replaced_spec(&self) -> io::Result<bool> {
+        self.has_own_file(SPEC)
     }
 
     /// Returns the host file behind a container's `terminationMessagePath`.
@@ -52,14 +56,10 @@ impl RunDir {
     ///
     /// The claim goes last, so that the next agent process repeats an interrupted call.
     pub(crate) fn release_claim(&self, is_host_reset: bool) -> io::Result<()> {
-        let prepared = is_host_reset.then_some("gathered.json");
-        let others = [PLANS_FILE, "health.json", "pid", "killing", "claim"];
-        for name in prepared.into_iter().chain(others) {
-            match fs::remove_file(self.0.join(name)) {
-                Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
-                Ok(()) | Err(_) => {}
-            }
-        }
-        Ok(())
+        let prepared = is_host_reset.then_some(PREPARED);
+        let mut names = prepared
+            .into_iter()
+            .chain([PLANS, PROBES, PID, KILL, CLAIM]);
+        names.try_for_each(|name| self.remove(name))
     }
 }

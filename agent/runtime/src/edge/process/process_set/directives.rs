@@ -11,13 +11,14 @@ use crate::container_spec::{
     ContainerDirective, ContainerHistory, InstanceExit, InstanceExitCause, ProcessPlan,
     ProcessRecord, RunDirectives,
 };
+use crate::edge::files::run::RunDir;
 use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::clock;
 use crate::edge::process::container::{ContainerTermination, SupervisedContainer};
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::supervise::log_run_error;
 use crate::edge::process::{cgroup, interrupted, steps};
-use crate::{CgroupLimits, IsolationStep};
+use crate::{CgroupLimits, IsolationStep, RunSpec};
 
 /// Delay before a resize is tried again, for example because too much memory was in use.
 const RESIZE_RETRY_MS: u64 = 1_000;
@@ -35,6 +36,17 @@ pub(super) struct DirectedRun {
     applied_limits: Option<CgroupLimits>,
     /// The time of the next attempt to resize, in milliseconds.
     pub(super) resize_at_ms: Option<u64>,
+}
+
+impl DirectedRun {
+    pub(super) fn new(dir: &RunDir, spec: &RunSpec) -> io::Result<Self> {
+        // The agent has created the cgroups with the limits of the first checkpoint.
+        let is_applied = !dir.may_have_replaced_spec()?;
+        Ok(Self {
+            applied_limits: is_applied.then_some(spec.limits),
+            ..Self::default()
+        })
+    }
 }
 
 /// What the agent has directed for one container, and the streams that follow from it.

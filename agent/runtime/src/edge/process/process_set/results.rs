@@ -23,7 +23,7 @@ impl SupervisedRun<'_> {
             return Ok(());
         }
         // Without this record, a command that exits with 0 on SIGTERM would count as finished.
-        let _missing = self.dir.sync_kill_record();
+        let _best_effort = self.dir.sync_kill_record();
         let volumes = run.map(result_volumes).unwrap_or_default();
         if volumes.is_empty() {
             return Ok(());
