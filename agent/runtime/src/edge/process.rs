@@ -21,6 +21,7 @@ pub mod prepare;
 mod process_set;
 mod program;
 pub mod recover;
+mod spawn;
 mod steps;
 pub mod stop_all;
 pub mod supervise;

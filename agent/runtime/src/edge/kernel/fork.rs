@@ -1,11 +1,13 @@
-//! Safe `fork` for single-threaded processes.
+//! `fork` and `vfork` for single-threaded processes.
 
+use std::ffi::{c_int, c_void};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::parent_id;
 
+use nix::libc;
 use nix::unistd::ForkResult;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, retry_on_intr};
@@ -17,6 +19,9 @@ use rustix::thread::{
     LinkNameSpaceType, ThreadNameSpaceType, UnshareFlags, move_into_link_name_space,
     move_into_thread_name_spaces, unshare_unsafe,
 };
+
+/// The stack of a child that shares this process's memory. Only the pages that it uses cost anything.
+const VFORK_STACK_BYTES: usize = 64 << 10;
 
 /// Proof that this process has a single thread, as supervisors always do.
 ///
@@ -51,6 +56,47 @@ impl SingleThreaded {
                 .map(Some)
                 .ok_or_else(|| io::Error::other("fork returned PID 0")),
         }
+    }
+
+    /// Calls `exec` in a child that shares this process's memory, and waits until the child has
+    /// executed a program or died. Returns `None` if `exec` has returned; the child is then reaped.
+    ///
+    /// `exec` must not allocate, since a kill could leave the heap half changed. It must not change
+    /// its user either, who could then write to this process's memory.
+    #[expect(
+        unsafe_code,
+        reason = "no other code uses the memory meanwhile: the only thread of this process waits"
+    )]
+    pub(crate) fn vfork(self, exec: &dyn Fn()) -> io::Result<Option<Pid>> {
+        struct Child<'a> {
+            exec: &'a dyn Fn(),
+            has_returned: bool,
+        }
+        extern "C" fn run(child: *mut c_void) -> c_int {
+            // SAFETY: this is the pointer below, and the parent is suspended.
+            let child = unsafe { &mut *child.cast::<Child<'_>>() };
+            (child.exec)();
+            child.has_returned = true;
+            libc::EXIT_FAILURE
+        }
+
+        let mut child = Child {
+            exec,
+            has_returned: false,
+        };
+        // The element type gives the stack its alignment of 16 bytes.
+        let mut stack = Vec::<u128>::with_capacity(VFORK_STACK_BYTES / size_of::<u128>());
+        let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
+        let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
+        // SAFETY: `stack` and `child` outlive the call, which returns only once the child no longer
+        // uses them. A supervisor has no signal handler that could run in the child.
+        let pid = unsafe { libc::clone(run, top.cast(), flags, (&raw mut child).cast()) };
+        let pid = Pid::from_raw(pid.max(0)).ok_or_else(io::Error::last_os_error)?;
+        if child.has_returned {
+            retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?;
+            return Ok(None);
+        }
+        Ok(Some(pid))
     }
 
     /// Like [`Self::fork`], but the child is PID 1 of a new PID namespace.

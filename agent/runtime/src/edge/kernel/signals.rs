@@ -26,6 +26,13 @@ pub(crate) fn reset(kept: &[Signal]) -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
+/// Like [`reset`] without exceptions, in a child of a supervisor. A supervisor has reset all signals
+/// but SIGPIPE when it started.
+pub(super) fn reset_for_exec() -> io::Result<()> {
+    raw::restore_default_action(Signal::SIGPIPE as i32)?;
+    Ok(SigSet::empty().thread_set_mask()?)
+}
+
 /// Returns the signal with this number, which may be a real-time signal. An invalid number yields
 /// SIGTERM.
 pub fn from_number(number: i32) -> rustix::process::Signal {

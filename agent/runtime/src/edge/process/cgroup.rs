@@ -335,9 +335,25 @@ fn ensure_dir(path: &Path) -> io::Result<bool> {
 /// process, the kernel waits milliseconds for all CPUs and blocks every fork and exit on the host
 /// in the meantime.
 pub(crate) fn join(cgroup: &Path) -> io::Result<()> {
-    match File::options().write(true).open(cgroup.join("tasks")) {
-        Err(e) if e.kind() == ErrorKind::NotFound => fs::write(cgroup.join("cgroup.procs"), "0"),
-        threads => threads?.write_all(b"0"),
+    CgroupMembers::open(cgroup)?.join()
+}
+
+/// The open file through which a process joins a cgroup.
+#[derive(Debug)]
+pub(super) struct CgroupMembers(File);
+
+impl CgroupMembers {
+    pub(super) fn open(cgroup: &Path) -> io::Result<Self> {
+        match File::options().write(true).open(cgroup.join("tasks")) {
+            Err(e) if e.kind() == ErrorKind::NotFound => File::create(cgroup.join("cgroup.procs")),
+            threads => threads,
+        }
+        .map(Self)
+    }
+
+    /// Moves the calling process, which need not be the one that opened the file.
+    pub(super) fn join(&self) -> io::Result<()> {
+        (&self.0).write_all(b"0")
     }
 }
 

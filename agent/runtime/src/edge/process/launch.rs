@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, PipeWriter, Write};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -31,12 +31,7 @@ pub(super) struct LaunchStage {
     pub(super) parent: Rc<ParentProcess>,
     /// The run's user namespace, if it has one.
     pub(super) users: Option<Rc<UserNamespace>>,
-    /// Path of the stdin FIFO, which may not exist.
-    pub(super) stdin_fifo: PathBuf,
-    /// The descriptor to use as stdin instead of the FIFO.
-    pub(super) stdin: Option<OwnedFd>,
-    /// The write ends of stdout and stderr.
-    pub(super) outputs: [OwnedFd; 2],
+    pub(super) stdio: LaunchStdio,
     /// The pipe to which the error message is written if the launch fails. A successful exec closes
     /// the pipe.
     pub(super) error_pipe: PipeWriter,
@@ -76,7 +71,7 @@ impl LaunchStage {
         // The command dies with the supervisor, so that nothing runs unsupervised.
         self.parent.die_with_parent()?;
         reset_oom_score(&self.plan)?;
-        self.connect_stdio()?;
+        self.stdio.connect()?;
         cgroup::container::create(&self.plan)
             .map_err(|e| io::Error::new(e.kind(), format!("cannot create its cgroups: {e}")))?;
         if !self.plan.own_pids && !self.plan.has_image() {
@@ -143,24 +138,38 @@ impl LaunchStage {
             entered => entered,
         }
     }
+}
 
-    /// Sets up stdin, stdout and stderr. This must precede the isolation steps, because the paths
-    /// that it opens are host paths.
-    fn connect_stdio(&self) -> io::Result<()> {
+/// The descriptors that become a command's stdin, stdout and stderr.
+#[derive(Debug)]
+pub(super) struct LaunchStdio {
+    stdin: OwnedFd,
+    outputs: [OwnedFd; 2],
+}
+
+impl LaunchStdio {
+    /// Without `stdin`, the command reads `fifo`, or nothing if that does not exist.
+    pub(super) fn new(
+        stdin: Option<OwnedFd>,
+        fifo: &Path,
+        outputs: [OwnedFd; 2],
+    ) -> io::Result<Self> {
+        if let Some(stdin) = stdin {
+            return Ok(Self { stdin, outputs });
+        }
         // A FIFO opened read-write never reaches EOF, and opening it does not block.
-        let input = match File::options()
-            .read(true)
-            .write(true)
-            .open(&self.stdin_fifo)
-        {
+        let input = match File::options().read(true).write(true).open(fifo) {
             Err(e) if e.kind() == ErrorKind::NotFound => File::open("/dev/null"),
             opened => opened,
         };
+        let stdin = input?.into();
+        Ok(Self { stdin, outputs })
+    }
+
+    /// Makes them this process's.
+    pub(super) fn connect(&self) -> io::Result<()> {
         let [stdout, stderr] = &self.outputs;
-        match &self.stdin {
-            Some(stdin) => stdio::dup2_stdin(stdin)?,
-            None => stdio::dup2_stdin(input?)?,
-        }
+        stdio::dup2_stdin(&self.stdin)?;
         stdio::dup2_stdout(stdout)?;
         Ok(stdio::dup2_stderr(stderr)?)
     }

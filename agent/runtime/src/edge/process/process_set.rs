@@ -27,11 +27,11 @@ use self::hooks::HookProcess;
 use self::stdio::{ContainerStdio, StdioOverride};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
-use super::launch::LaunchStage;
+use super::launch::{LaunchStage, LaunchStdio};
 use super::pid_namespace::PidNamespaces;
 use super::steps::UserNamespace;
 use super::supervise::log_run_error;
-use super::{plain, steps};
+use super::{plain, spawn, steps};
 use crate::container_spec::{LifecyclePolicy, RunDirectives};
 use crate::edge::files::output::pump::LogPump;
 use crate::edge::files::run::{RunClaim, RunDir};
@@ -213,8 +213,8 @@ impl<'a> SupervisedRun<'a> {
         None
     }
 
-    /// Forks a container's process. In the child, no operation between the fork and the return may
-    /// fail.
+    /// Starts a container's process. In a forked child, no operation between the fork and the
+    /// return may fail.
     fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
         self.mark_log_start(index);
         self.begin_instance(index)?;
@@ -223,6 +223,8 @@ impl<'a> SupervisedRun<'a> {
             None => &self.directed.containers[index].stdio,
         };
         let StdioOverride { stdin, outputs } = own.for_child()?;
+        // A spawn suspends the supervisor until exec, which must not hold up other containers.
+        let may_spawn = self.containers.len() == 1;
         let container = &mut self.containers[index];
         let (failure, failure_writer) = io::pipe()?;
         ioctl_fionbio(&failure, true)?;
@@ -234,19 +236,25 @@ impl<'a> SupervisedRun<'a> {
             (None, None)
         };
         let outputs = outputs.map_or_else(|| self.pump.write_ends(index), Ok)?;
+        let stdio = LaunchStdio::new(stdin, &self.dir.stdin_fifo(&container.plan.name), outputs)?;
         let started_us = clock::now_us();
-        let forked = self
-            .pid_namespaces
-            .fork(&container.plan, self.dir, self.single_threaded)?;
-        let Some(pid) = forked else {
+        let plan = &container.plan;
+        let child = if may_spawn
+            && let Some(pid) =
+                spawn::try_spawn(plan, &stdio, &self.this_process, self.single_threaded)
+        {
+            Some(pid)
+        } else {
+            self.pid_namespaces
+                .fork(plan, self.dir, self.single_threaded)?
+        };
+        let Some(pid) = child else {
             return Ok(Some(LaunchStage {
-                stdin_fifo: self.dir.stdin_fifo(&container.plan.name),
-                stdin,
+                stdio,
                 plan: container.plan.clone(),
                 single_threaded: self.single_threaded,
                 parent: Rc::clone(&self.this_process),
                 users: self.users.clone(),
-                outputs,
                 error_pipe: failure_writer,
                 status_pipe,
             }));

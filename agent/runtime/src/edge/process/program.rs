@@ -12,7 +12,7 @@ use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 
 use super::steps;
 use crate::container_spec::ProcessPlan;
-use crate::edge::kernel::exec::exec;
+use crate::edge::kernel::exec::ExecArguments;
 use crate::program::{ExecFailure, NOT_EXECUTABLE};
 use crate::{IsolationStep, capability, program};
 
@@ -25,21 +25,7 @@ const SHELL: &str = "/bin/sh";
 /// Execs a plan's command in the current working directory. Only returns on failure, with an exit
 /// code and a message. `argv0` replaces the program's name.
 pub(super) fn exec_plan(plan: &ProcessPlan, argv0: Option<&String>) -> (u8, String) {
-    let mut variables: Vec<String> = plan
-        .env
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
-    // Look up HOME now, because the image's `/etc/passwd` was not accessible before the container's
-    // root was entered.
-    if plan.has_image() && !plan.env.contains_key("HOME") {
-        let home_dir = steps::home_dir().unwrap_or_else(|| "/".to_owned());
-        variables.push(format!("HOME={home_dir}"));
-    }
-    let name = argv0.or(plan.command.first()).into_iter();
-    let strings = c_strings(name.chain(plan.command.iter().skip(1)).cloned())
-        .and_then(|argv| Ok((argv, self::c_strings(variables.into_iter())?)));
-    let (argv, environment) = match strings {
+    let (argv, environment) = match exec_strings(plan, argv0) {
         Ok(strings) => strings,
         Err(e) => return (NOT_EXECUTABLE, format!("cannot run the command: {e}")),
     };
@@ -63,6 +49,27 @@ pub(super) fn exec_plan(plan: &ProcessPlan, argv0: Option<&String>) -> (u8, Stri
         },
         failure.as_ref(),
     )
+}
+
+/// Returns the command's arguments and environment.
+pub(super) fn exec_strings(
+    plan: &ProcessPlan,
+    argv0: Option<&String>,
+) -> io::Result<(Vec<CString>, Vec<CString>)> {
+    let mut variables: Vec<String> = plan
+        .env
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    // Look up HOME now, because the image's `/etc/passwd` was not accessible before the container's
+    // root was entered.
+    if plan.has_image() && !plan.env.contains_key("HOME") {
+        let home_dir = steps::home_dir().unwrap_or_else(|| "/".to_owned());
+        variables.push(format!("HOME={home_dir}"));
+    }
+    let name = argv0.or(plan.command.first()).into_iter();
+    let argv = c_strings(name.chain(plan.command.iter().skip(1)).cloned())?;
+    Ok((argv, c_strings(variables.into_iter())?))
 }
 
 /// Returns an explanation for exit code 127 if the command is a script with Windows line endings.
@@ -95,11 +102,12 @@ fn search_path(plan: &ProcessPlan) -> &str {
     plan.env.get("PATH").map_or("", String::as_str)
 }
 
-fn candidates(plan: &ProcessPlan) -> Vec<String> {
+/// Returns the files that the command may name, in the order in which they are tried.
+pub(super) fn candidates(plan: &ProcessPlan) -> Vec<String> {
     program::candidates(command_name(plan), search_path(plan))
 }
 
-fn c_strings(texts: impl Iterator<Item = String>) -> io::Result<Vec<CString>> {
+pub(super) fn c_strings(texts: impl Iterator<Item = String>) -> io::Result<Vec<CString>> {
     texts.map(|text| Ok(CString::new(text)?)).collect()
 }
 
@@ -107,7 +115,7 @@ fn try_exec(file: &str, argv: &[CString], environment: &[CString]) -> io::Error 
     let Ok(path) = CString::new(file) else {
         return ErrorKind::InvalidInput.into();
     };
-    let error = exec(&path, argv, environment);
+    let error = ExecArguments::new(argv, environment).exec(&path);
     let is_unknown = error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error());
     if !is_unknown || !program::is_plain_text(&read_prefix(Path::new(file))) {
         return error;
@@ -117,7 +125,7 @@ fn try_exec(file: &str, argv: &[CString], environment: &[CString]) -> io::Error 
     };
     let arguments = argv.iter().skip(1).cloned();
     let argv: Vec<CString> = [shell.clone(), path].into_iter().chain(arguments).collect();
-    exec(&shell, &argv, environment)
+    ExecArguments::new(&argv, environment).exec(&shell)
 }
 
 /// Inspects a file that could not be executed. Returns `None` if it does not exist.

@@ -43,7 +43,8 @@ pub(super) fn apply(step: &IsolationStep, users: Option<&UserNamespace>) -> io::
     perform(step, users).map_err(|e| io::Error::new(e.kind(), format!("{step}: {e}")))
 }
 
-fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()> {
+/// Like [`apply`], but an error does not name the step.
+pub(super) fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()> {
     match step {
         IsolationStep::Session => setsid().map(|_id| ())?,
         IsolationStep::Cgroup { path } => cgroup::join(path)?,

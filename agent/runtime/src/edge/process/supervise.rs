@@ -4,8 +4,8 @@
 //! their output to log files, kills leftover processes, and writes the exit record.
 //!
 //! Every task has a supervisor, so it is kept small: it is single-threaded and has no async
-//! runtime. It starts processes by forking (`process/launch.rs`), and is itself normally forked by
-//! `process/fork_server.rs`.
+//! runtime. It spawns processes (`process/spawn.rs`) or forks them (`process/launch.rs`), and is
+//! itself normally forked by `process/fork_server.rs`.
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
