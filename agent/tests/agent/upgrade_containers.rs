@@ -1,6 +1,6 @@
-//! This agent adopts a Task and a Pod of Stoa 0.1. `records/*-0.1.txt` hold the records that 0.1
-//! wrote, one file per line, cut down to one container without cgroups. `sleep` stands in for the
-//! container and for its supervisor, so the signal that ends each shows what the agent has sent.
+//! This agent adopts a Task and a Pod of Stoa 0.1, and a command of 0.4. `records/*.txt` hold the
+//! records that they wrote, one file per line, cut down to one process without cgroups. `sleep` stands
+//! in for that process and for its supervisor, so the signal that ends each shows what the agent has sent.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -42,21 +42,15 @@ impl Drop for StandIn {
     }
 }
 
-/// Starts an agent on the records and checks that it probes. Returns the supervisor and the command.
-fn adopt(records: &str, supervisor_setup: &str) -> (TestHost, StandIn, StandIn) {
-    let (mut host, mut records) = (TestHost::new(), records.to_owned());
-    let supervisor = StandIn::start(supervisor_setup, "SUPERVISOR", &mut records);
-    let command = StandIn::start(":", "COMMAND", &mut records);
-    let files = || records.lines().map(|line| line.split_once(' ').unwrap());
-    let checkpoint: Value = serde_json::from_str(files().next().unwrap().1).unwrap();
-    let run = &checkpoint["pod"];
-    let spec = json!({"containers": [run["members"][0]["container"]], "pod": run["pod"]});
-    host.cluster
-        .put("p", &json!({"spec": spec, "status": {"state": "Running"}}));
+fn files(records: &str) -> impl Iterator<Item = (&str, &str)> {
+    records.lines().map(|line| line.split_once(' ').unwrap())
+}
+
+fn write_records(host: &TestHost, records: &str) {
     let (dir, sandbox) = (host.run_dir("p", 0), host.sandbox("p", 0));
     fs::create_dir_all(dir.join("members")).unwrap();
     fs::create_dir_all(&sandbox).unwrap();
-    for (name, text) in files() {
+    for (name, text) in files(records) {
         let text = text.replace("RUN", dir.to_str().unwrap());
         fs::write(
             dir.join(name),
@@ -64,6 +58,19 @@ fn adopt(records: &str, supervisor_setup: &str) -> (TestHost, StandIn, StandIn) 
         )
         .unwrap();
     }
+}
+
+/// Starts an agent on the records and checks that it probes. Returns the supervisor and the command.
+fn adopt(records: &str, supervisor_setup: &str) -> (TestHost, StandIn, StandIn) {
+    let (mut host, mut records) = (TestHost::new(), records.to_owned());
+    let supervisor = StandIn::start(supervisor_setup, "SUPERVISOR", &mut records);
+    let command = StandIn::start(":", "COMMAND", &mut records);
+    let checkpoint: Value = serde_json::from_str(files(&records).next().unwrap().1).unwrap();
+    let run = &checkpoint["pod"];
+    let spec = json!({"containers": [run["members"][0]["container"]], "pod": run["pod"]});
+    host.cluster
+        .put("p", &json!({"spec": spec, "status": {"state": "Running"}}));
+    write_records(&host, &records);
     host.start();
     host.until_container("main", &json!({"ready": true, "restartCount": 0}));
     host.touch("unready");
@@ -96,4 +103,30 @@ pub(crate) fn the_supervisor_of_an_old_pod_gets_directives() {
     assert_eq!(command.0.try_wait().unwrap(), None);
     host.delete_pod("20s");
     supervisor.until_sigterm();
+}
+
+/// That supervisor reads and writes only separate files.
+pub(crate) fn a_running_command_of_0_4_is_stopped_and_reported_with_its_log() {
+    const EXIT: &str = r#"{"cause":{"type":"exited","code":3,"outOfMemory":false},"startedUs":1799043230623679,"finishedUs":1799043231347542}"#;
+    let mut host = TestHost::new();
+    let mut records = include_str!("records/command-0.4.txt").to_owned();
+    let supervisor = StandIn::start(":", "SUPERVISOR", &mut records);
+    let mut command = StandIn::start(":", "COMMAND", &mut records);
+    let running = json!({"spec": {"command": ["sleep", "1000"]}, "status": {"state": "Running"}});
+    host.cluster.put("p", &running);
+    write_records(&host, &records);
+    let dir = host.run_dir("p", 0);
+    fs::write(host.sandbox("p", 0).join("stdout"), "up\n").unwrap();
+    fs::write(dir.join("stdout.1.times"), "").unwrap();
+    host.start();
+
+    host.cluster.put("p", &json!({"spec": {"killed": true}}));
+    command.until_sigterm();
+    assert!(host.file("../killing").contains("deadlineMs"));
+    fs::write(dir.join("exit"), EXIT).unwrap();
+    drop(supervisor);
+    assert_eq!(host.until_state("p", "Killed")["exitCode"], 3);
+    host.until_file("../reported", "true");
+    assert_eq!(host.get("stoa:servers", &host.log_path("p", 0)).1, "up\n");
+    assert!(!dir.join("record").exists());
 }
