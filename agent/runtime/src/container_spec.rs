@@ -369,6 +369,12 @@ impl ProcessPlan {
         paths.collect()
     }
 
+    /// Whether the process is in another PID namespace than the host's.
+    #[must_use]
+    pub(crate) const fn has_pid_namespace(&self) -> bool {
+        self.own_pids || self.pid_namespace.is_some()
+    }
+
     /// Whether the process's root file system is an image.
     #[must_use]
     pub(crate) fn has_image(&self) -> bool {

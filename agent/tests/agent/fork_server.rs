@@ -3,11 +3,13 @@
 use std::fs;
 use std::process::Command;
 
+use runtime::edge::process::follow;
 use serde_json::json;
 
-use super::service::supervisor_pid;
+use super::pod_host::{await_file, process};
+use super::service::{is_alive, supervisor_pid};
 use super::test_host::TestHost;
-use super::wait::until;
+use super::wait::{until, until_true};
 
 /// Returns a process's arguments and its parent's PID.
 fn args_and_parent(pid: u32) -> Option<(String, u32)> {
@@ -103,4 +105,64 @@ pub(crate) fn no_run_is_lost_if_the_fork_server_dies_during_launches() {
         let output = fs::read_to_string(host.sandbox(name, 0).join("stdout")).unwrap();
         assert_eq!(output, "ran\n", "{name}");
     }
+}
+
+/// Runs short tasks until two in a row have had one supervisor, and returns that.
+fn until_reused(host: &TestHost, prefix: &str) -> u32 {
+    const COUNT_DESCRIPTORS: &str = "ls /proc/self/fd | wc -l";
+    let inherited = Command::new("sh").args(["-c", COUNT_DESCRIPTORS]).output();
+    let inherited = String::from_utf8(inherited.unwrap().stdout).unwrap();
+    let mut previous = None;
+    let mut number = 0;
+    until(|| {
+        number += 1;
+        let name = format!("{prefix}{number}");
+        let script = format!("echo {name}; {COUNT_DESCRIPTORS}; exit 7");
+        host.cluster
+            .put(&name, &json!({"spec": {"command": ["sh", "-c", script]}}));
+        assert_eq!(host.until_state(&name, "Failed")["exitCode"], 7);
+        let output = fs::read_to_string(host.sandbox(&name, 0).join("stdout")).unwrap();
+        assert_eq!(output, format!("{name}\n{inherited}"));
+        let pid = supervisor(host, &name);
+        let is_reused = previous.replace(pid) == Some(pid);
+        is_reused
+            .then_some(pid)
+            .ok_or_else(|| "a new supervisor".to_owned())
+    })
+}
+
+pub(crate) fn a_supervisor_takes_further_runs_and_exits_when_idle() {
+    let mut host = TestHost::started();
+    let idle = until_reused(&host, "a");
+    until_true("the idle supervisor's exit", || !is_alive(idle.into()));
+
+    // The next run survives the signals for the earlier ones, and the end of its agent.
+    until_reused(&host, "b");
+    let script = format!("{}; exit 3", await_file("go"));
+    host.cluster
+        .put("p", &json!({"spec": {"command": ["sh", "-c", script]}}));
+    host.until_state("p", "Running");
+    for earlier in ["b1", "b2"] {
+        follow::kill_supervisor(&host.records(earlier)).unwrap();
+    }
+    host.kill();
+    host.start();
+    host.touch("go");
+    assert_eq!(host.until_state("p", "Failed")["exitCode"], 3);
+}
+
+pub(crate) fn a_confined_run_shares_no_supervisor() {
+    let host = TestHost::started();
+    let idle = until_reused(&host, "a");
+    let confined = json!({"securityContext": {"allowPrivilegeEscalation": false}});
+    host.start_pod(
+        "Never",
+        json!({"containers": [process("main", "true", confined)]}),
+    );
+    host.until_state("p", "Finished");
+    let claim = host.records("p").read_claim().unwrap().unwrap();
+    assert!(
+        claim.pid.cast_unsigned() != idle && !claim.is_released,
+        "{claim:?}"
+    );
 }

@@ -155,6 +155,8 @@ fn trials() -> Vec<Trial> {
         fork_server {
             runs_outlive_the_fork_server_and_it_is_restarted
             no_run_is_lost_if_the_fork_server_dies_during_launches
+            a_supervisor_takes_further_runs_and_exits_when_idle
+            a_confined_run_shares_no_supervisor
         }
         multi_process {
             processes_start_in_order_and_stop_in_reverse
@@ -208,6 +210,7 @@ fn trials() -> Vec<Trial> {
         upgrade_containers {
             the_agent_itself_stops_the_unhealthy_container_of_an_old_task
             the_supervisor_of_an_old_pod_gets_directives
+            a_running_command_of_0_4_is_stopped_and_reported_with_its_log
         }
         upgrade {
             a_checkpoint_of_the_first_release_is_launched

@@ -10,7 +10,7 @@ use client::channel::ChannelFrame;
 use client::edge::socket;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
-use runtime::edge::files::run::RunDir;
+use runtime::edge::files::run::{RunClaim, RunDir};
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -243,7 +243,9 @@ impl Drop for TestHost {
                 continue;
             }
             let claim = run.read_claim().ok().flatten();
-            let supervisor = claim.filter(|claim| !claim.forbids).map(|claim| claim.pid);
+            let supervisor = claim
+                .filter(RunClaim::names_supervisor)
+                .map(|claim| claim.pid);
             let command = run.started().ok().flatten().map(|started| started.pid);
             for pid in supervisor.into_iter().chain(command) {
                 let _gone = std::process::Command::new("kill")

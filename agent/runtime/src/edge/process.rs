@@ -21,6 +21,7 @@ pub mod prepare;
 mod process_set;
 mod program;
 pub mod recover;
+pub mod reuse;
 mod spawn;
 mod steps;
 pub mod stop_all;

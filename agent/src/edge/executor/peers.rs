@@ -91,7 +91,7 @@ fn find_run(data_dir: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) ->
         claim.is_some_and(|claim| {
             let pid = claim.pid;
             let start_ticks = claim.ticks;
-            !claim.forbids && holder.ancestry.contains(&ProcessId { pid, start_ticks })
+            claim.names_supervisor() && holder.ancestry.contains(&ProcessId { pid, start_ticks })
         })
     };
     let named = holder.cgroup_runs.iter();

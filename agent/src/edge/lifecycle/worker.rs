@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::edge::files::run::{RunDir, START_AND_KILL_FILES};
+use runtime::edge::files::run::{RUN_STATE_FILES, RunDir};
 use runtime::edge::kernel::clock;
 use runtime::edge::kernel::inotify::FileWatcher;
 use runtime::edge::process::follow;
@@ -144,7 +144,7 @@ impl LifecycleWorker {
         let dir = services.data_dir.run(id);
         dir.ensure_process_dir()?;
         let changes = FileWatcher::new();
-        changes.add_entries(dir.path(), START_AND_KILL_FILES)?;
+        changes.add_entries(dir.path(), RUN_STATE_FILES)?;
         changes.add_dir(&dir.path().join("members"))?;
         let mut stored = records::load(&dir)?;
         let is_claimed = dir.read_claim()?.is_some();

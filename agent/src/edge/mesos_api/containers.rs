@@ -279,9 +279,7 @@ impl MesosAgentApi {
             FoundContainer::Run(run, _) => {
                 let dir = self.data_dir.run(run);
                 let claim = dir.read_claim().ok()??;
-                if follow::is_supervised(&claim).ok()? {
-                    follow::wait_for_claimant_exit(&claim).await.ok()?;
-                }
+                follow::wait_until_unsupervised(&dir, &claim).await.ok()?;
                 dir.exit()
                     .ok()??
                     .terminal_status(None, ToleratedInterruptions::default())

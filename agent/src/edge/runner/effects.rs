@@ -213,7 +213,7 @@ impl EffectRunner {
         self.track(id).await;
     }
 
-    /// Starts a supervisor and waits for it to exit. Returns true if the supervisor was requested
+    /// Starts a supervisor and waits until it is done. Returns true if the supervisor was requested
     /// from the fork server.
     async fn supervise(&self, id: &RunId, skip_fork_server: bool) -> io::Result<bool> {
         let run = id.clone();
@@ -233,7 +233,7 @@ impl EffectRunner {
             if skip_fork_server {
                 return follow::spawn(&program, data_dir.root(), &dir);
             }
-            let created = fork_server.fork_supervisor(&dir);
+            let created = fork_server.request_supervisor(&dir, &spec);
             created.or_else(|_no_fork_server| follow::spawn(&program, data_dir.root(), &dir))
         });
         let mut supervisor = job.await?;
@@ -248,8 +248,10 @@ impl EffectRunner {
             self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                 .await;
         }
-        if let Err(error) = supervisor.wait_for_exit().await {
-            warn!(run = %id, %error, "cannot wait for the supervisor");
+        match supervisor.wait_until_done().await {
+            Ok(Some(idle)) => self.fork_server.idle.push(idle),
+            Ok(None) => {}
+            Err(error) => warn!(run = %id, %error, "cannot wait for the supervisor"),
         }
         Ok(used_fork_server)
     }
@@ -289,7 +291,7 @@ impl EffectRunner {
                 if mem::take(has_error) {
                     self.send_message(id, None).await;
                 }
-                follow::wait_for_claimant_exit(&claim).await?;
+                follow::wait_until_unsupervised(&dir, &claim).await?;
             }
             if self.reset_if_interrupted(id).await? {
                 return Ok(None);
@@ -361,7 +363,7 @@ impl EffectRunner {
             let dir = data_dir.run(&run);
             let started = dir.started()?;
             if let Some(started) = &started
-                && !procs::is_alive(started.pid, started.ticks).unwrap_or(true)
+                && (dir.has_exit()? || !procs::is_alive(started.pid, started.ticks).unwrap_or(true))
             {
                 return Ok(false);
             }
@@ -403,8 +405,8 @@ impl EffectRunner {
             let dir = data_dir.run(id);
             if let Some(started) = dir.started()? {
                 kill::force_kill(&dir, &started)?;
-            } else if let Some(claim) = dir.read_claim()? {
-                follow::kill_claimant(&claim)?;
+            } else {
+                follow::kill_supervisor(&dir)?;
             }
             Ok(())
         })

@@ -105,9 +105,14 @@ impl StopMethod {
         // While the agent is frozen, it neither reports an exit nor sends a signal.
         let agent = cluster.pid("a1")?.cast_signed();
         signal(agent, Signal::STOP);
+        let mut supervisors = Vec::new();
         for case in cases.iter().filter(|case| case.has_exited()) {
             let (program, supervisor) = pids(case)?;
             signal(program, Signal::USR1);
+            supervisors.push(supervisor);
+        }
+        // Each may wait a second for another run, and the agent must not stay frozen for the sum.
+        for supervisor in supervisors {
             wait_for_exit(supervisor).await?;
         }
         self.request(cluster, cases, &tasks).await?;

@@ -43,8 +43,8 @@ use crate::edge::files::unless_corrupt;
 use crate::edge::kernel::{clock, procs};
 use crate::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
 
-/// The entries of a run's directory that change when the run starts or gets a kill record.
-pub const START_AND_KILL_FILES: &[&str] = &[record_file::FILE_NAME, PID, KILL];
+/// The entries of a run's directory that change when the run starts, gets a kill record or is released.
+pub const RUN_STATE_FILES: &[&str] = &[record_file::FILE_NAME, PID, KILL];
 
 /// Records which process decided whether a run starts: either a supervisor that starts the run, or
 /// the agent that forbids the start.
@@ -58,6 +58,9 @@ pub struct RunClaim {
     /// True if the claim prevents the run from starting.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forbids: bool,
+    /// True once the supervisor has recorded the exit and may have moved on to another run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_released: bool,
 }
 
 impl RunClaim {
@@ -69,7 +72,13 @@ impl RunClaim {
             pid,
             ticks,
             forbids,
+            is_released: false,
         })
+    }
+
+    /// Returns true if the claiming process supervises the run for as long as it is alive.
+    pub const fn names_supervisor(&self) -> bool {
+        !self.forbids && !self.is_released
     }
 }
 
@@ -146,6 +155,15 @@ impl RunDir {
     /// Reads the claim. Returns `None` while any supervisor may still start the run.
     pub fn read_claim(&self) -> io::Result<Option<RunClaim>> {
         self.read(CLAIM)
+    }
+
+    /// Records that the supervisor with this claim is done with the run.
+    pub(crate) fn mark_released(&self, claim: &RunClaim) -> io::Result<()> {
+        let released = RunClaim {
+            is_released: true,
+            ..*claim
+        };
+        self.write_record(CLAIM, &released)
     }
 
     /// Records the run's start.

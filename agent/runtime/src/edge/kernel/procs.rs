@@ -1,7 +1,7 @@
 //! Reads process information from `/proc`.
 
-use std::fs;
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
 
 use rustix::io::Errno;
 
@@ -44,8 +44,10 @@ fn parse(line: &[u8]) -> Option<ProcStat> {
 /// Reads `/proc/PID/stat` of a process or thread. `/proc` accepts thread IDs, although it only
 /// lists processes.
 pub fn stat(pid: i32) -> io::Result<ProcStat> {
-    let line = fs::read(format!("/proc/{pid}/stat"))?;
-    parse(&line).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "/proc/PID/stat"))
+    // This holds all fields that are parsed. `fs::read` would take six reads, since the size is unknown.
+    let mut line = [0; 1_024];
+    let length = File::open(format!("/proc/{pid}/stat"))?.read(&mut line)?;
+    parse(&line[..length]).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "/proc/PID/stat"))
 }
 
 /// Returns the process with this PID, if it exists and is visible to the agent. A lookup that

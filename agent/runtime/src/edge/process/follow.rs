@@ -14,8 +14,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
+use super::reuse::IdleSupervisor;
 use super::{cgroup, freezer, kill};
-use crate::edge::files::run::{RunClaim, RunDir, START_AND_KILL_FILES};
+use crate::edge::files::run::{RUN_STATE_FILES, RunClaim, RunDir};
 use crate::edge::files::{unless_corrupt, unless_disk_full};
 use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::kernel::readonly_exe::ReadOnlyExe;
@@ -34,24 +35,24 @@ pub struct Supervisor {
 
 #[derive(Debug)]
 enum SupervisorOrigin {
-    /// Forked by the fork server. The supervisor holds this pipe open until it exits.
-    Pipe(OwnedFd),
+    /// Forked by the fork server. The supervisor holds the other end of this socket until it exits.
+    Socket(OwnedFd),
     /// Spawned directly as a child of the agent.
     Child(Child),
 }
 
 impl Supervisor {
-    /// Wraps a supervisor from the fork server, given the read ends of its pipes.
-    pub(super) const fn from_fork_server(started_pipe: OwnedFd, exit_pipe: OwnedFd) -> Self {
+    /// Wraps a supervisor from the fork server, given the agent's ends of its pipe and socket.
+    pub(super) const fn from_fork_server(started_pipe: OwnedFd, socket: OwnedFd) -> Self {
         Self {
             started_pipe: Some(started_pipe),
-            origin: SupervisorOrigin::Pipe(exit_pipe),
+            origin: SupervisorOrigin::Socket(socket),
         }
     }
 
     /// Returns true if the supervisor was requested from the fork server.
     pub const fn is_from_fork_server(&self) -> bool {
-        matches!(self.origin, SupervisorOrigin::Pipe(_))
+        matches!(self.origin, SupervisorOrigin::Socket(_))
     }
 
     /// Waits until the command is running or the supervisor has exited.
@@ -62,16 +63,16 @@ impl Supervisor {
         }
     }
 
-    /// Waits until the supervisor has exited.
-    pub async fn wait_for_exit(self) -> io::Result<()> {
+    /// Waits until the supervisor is done with the run. Returns it if it can take another.
+    pub async fn wait_until_done(self) -> io::Result<Option<IdleSupervisor>> {
         let mut child = match self.origin {
-            SupervisorOrigin::Pipe(over) => return wait_until_closed(over).await,
+            SupervisorOrigin::Socket(socket) => return IdleSupervisor::wait_for(socket).await,
             SupervisorOrigin::Child(child) => child,
         };
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| io::Error::other("the supervisor has an invalid PID"))?;
         wait_until_readable(pidfd_open(pid, PidfdFlags::empty())?).await?;
-        child.wait().map(|_status| ())
+        child.wait().map(|_status| None)
     }
 }
 
@@ -127,12 +128,25 @@ pub(super) fn open_log(data_dir: &Path) -> io::Result<File> {
     Ok(log)
 }
 
-/// Waits until the process that claimed the run has exited. Returns immediately if it already has.
-pub async fn wait_for_claimant_exit(claim: &RunClaim) -> io::Result<()> {
+/// Waits until the process that claimed the run has exited or released the run.
+pub async fn wait_until_unsupervised(dir: &RunDir, claim: &RunClaim) -> io::Result<()> {
     let Some(descriptor) = claimant_pidfd(claim)? else {
         return Ok(());
     };
-    wait_until_readable(descriptor).await
+    let changes = FileWatcher::new();
+    match changes.add_entries(dir.path(), RUN_STATE_FILES) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
+        added => added?,
+    }
+    let end = wait_until_readable(descriptor);
+    tokio::pin!(end);
+    while dir.read_claim()?.is_some_and(|now| now.names_supervisor()) {
+        tokio::select! {
+            () = changes.wait() => {}
+            ended = &mut end => return ended,
+        }
+    }
+    Ok(())
 }
 
 /// Waits until the command is running and returns its process. Returns `None` if the supervisor
@@ -142,7 +156,7 @@ pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Op
         return Ok(Some(started));
     }
     let changes = FileWatcher::new();
-    changes.add_entries(dir.path(), START_AND_KILL_FILES)?;
+    changes.add_entries(dir.path(), RUN_STATE_FILES)?;
     let Some(descriptor) = claimant_pidfd(claim)? else {
         return dir.started();
     };
@@ -168,7 +182,7 @@ pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Op
 /// user, because `pidfd_open` would fail for it. The second test, after the open, guards against
 /// PID reuse.
 fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
-    if claim.forbids {
+    if !claim.names_supervisor() {
         return Ok(None);
     }
     let Some(pid) = Pid::from_raw(claim.pid) else {
@@ -197,11 +211,8 @@ pub fn is_supervised(claim: &RunClaim) -> io::Result<bool> {
 
 /// Sends SIGKILL to the supervisor that claimed the run. Any process that it was launching dies
 /// with it.
-pub fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
-    if let Some(descriptor) = claimant_pidfd(claim)? {
-        pidfd_send_signal(&descriptor, Signal::KILL)?;
-    }
-    Ok(())
+pub fn kill_supervisor(dir: &RunDir) -> io::Result<()> {
+    signal_supervisor(dir, Signal::KILL)
 }
 
 /// Makes a supervisor read its directives again. A supervisor that has not claimed the run
@@ -216,13 +227,16 @@ pub fn interrupt_supervisor(dir: &RunDir) -> io::Result<()> {
     signal_supervisor(dir, Signal::TERM)
 }
 
-fn signal_supervisor(dir: &RunDir, signal: Signal) -> io::Result<()> {
-    let claim = dir.read_claim()?;
-    let descriptor = claim.as_ref().map(claimant_pidfd).transpose()?.flatten();
-    match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, signal)) {
-        None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
-        Some(Err(e)) => Err(e.into()),
-    }
+/// The signal is sent before the supervisor can release the run, so it never reaches another run.
+pub(super) fn signal_supervisor(dir: &RunDir, signal: Signal) -> io::Result<()> {
+    dir.while_unchanged(|| {
+        let claim = dir.read_claim()?;
+        let descriptor = claim.as_ref().map(claimant_pidfd).transpose()?.flatten();
+        match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, signal)) {
+            None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
+            Some(Err(e)) => Err(e.into()),
+        }
+    })
 }
 
 async fn wait_until_readable(descriptor: OwnedFd) -> io::Result<()> {
@@ -296,6 +310,7 @@ pub fn spec_or_default(dir: &RunDir) -> io::Result<RunSpec> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
     use std::sync::mpsc;
 
@@ -359,6 +374,7 @@ mod tests {
             pid,
             ticks: procs::stat(pid).unwrap().start_ticks,
             forbids: false,
+            is_released: false,
         };
         let root = tempfile::tempdir().unwrap();
         let dir = new_dir(&root, &RunSpec::default());
@@ -367,6 +383,32 @@ mod tests {
         assert_eq!(end.cause, ExitCause::SupervisorLost);
         drop(hold);
         thread.join().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_released_supervisor_gets_no_signal_and_is_not_waited_for() {
+        let mut process = Command::new("sleep").arg("1000").spawn().unwrap();
+        let pid = i32::try_from(process.id()).unwrap();
+        let claim = RunClaim {
+            pid,
+            ticks: procs::stat(pid).unwrap().start_ticks,
+            forbids: false,
+            is_released: false,
+        };
+        let root = tempfile::tempdir().unwrap();
+        let dir = new_dir(&root, &RunSpec::default());
+        assert!(dir.claim(&claim).unwrap());
+        let mut waiting = Box::pin(wait_until_unsupervised(&dir, &claim));
+        assert!(futures::poll!(&mut waiting).is_pending());
+
+        dir.mark_released(&claim).unwrap();
+        waiting.await.unwrap();
+        interrupt_supervisor(&dir).unwrap();
+        process.kill().unwrap();
+        assert_eq!(
+            process.wait().unwrap().signal(),
+            Some(Signal::KILL.as_raw())
+        );
     }
 
     #[test]

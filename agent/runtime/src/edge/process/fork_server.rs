@@ -6,12 +6,13 @@
 //!
 //! The fork server exits with its agent, but the supervisors keep running. The agent retries any
 //! request that the fork server has not handled, if necessary after an agent restart. The run's
-//! claim file ensures that a run starts only once.
+//! claim ensures that a run starts only once.
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::iter;
+use std::mem::{self, MaybeUninit};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::CommandExt;
@@ -29,15 +30,17 @@ use rustix::thread::set_name;
 use rustix::{cmsg_space, stdio};
 
 use super::follow::{self, Supervisor};
-use super::supervise;
+use super::reuse::{self, IdleSupervisors};
+use super::supervise::{self, SuperviseOutcome};
+use crate::RunSpec;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::SingleThreaded;
 use crate::edge::kernel::readonly_exe::ReadOnlyExe;
 use crate::edge::kernel::signals::auto_reap_children;
 
-/// Number of file descriptors passed to a supervisor: stdout, stderr, and a pipe that it holds open
-/// until it exits.
+/// Number of file descriptors passed to a supervisor: stdout, stderr, and a socket that it holds open
+/// until it exits or takes another run.
 const PASSED_FDS: usize = 3;
 
 /// The kernel's maximum path length.
@@ -56,6 +59,8 @@ pub struct ForkServer {
     /// the fork servers of several agents.
     root: PathBuf,
     state: Mutex<ForkServerState>,
+    /// The supervisors that can take a request in place of the fork server.
+    pub idle: IdleSupervisors,
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +82,7 @@ impl ForkServer {
             program,
             root,
             state: Mutex::default(),
+            idle: IdleSupervisors::default(),
         }
     }
 
@@ -84,15 +90,18 @@ impl ForkServer {
     ///
     /// # Errors
     /// The fork server is not running and cannot be started.
-    pub fn fork_supervisor(&self, dir: &RunDir) -> io::Result<Supervisor> {
+    pub fn request_supervisor(&self, dir: &RunDir, spec: &RunSpec) -> io::Result<Supervisor> {
         let log = follow::open_log(&self.root)?;
         let (started_pipe, stdout) = io::pipe()?;
-        let (exit_pipe, held) = io::pipe()?;
-        self.request(dir, &[stdout.as_fd(), log.as_fd(), held.as_fd()])?;
-        Ok(Supervisor::from_fork_server(
-            started_pipe.into(),
-            exit_pipe.into(),
-        ))
+        let (socket, theirs) = request_sockets()?;
+        let fds = [stdout.as_fd(), log.as_fd(), theirs.as_fd()];
+        let mut idle = iter::from_fn(|| self.idle.pop());
+        let is_reused = reuse::may_share_supervisor(dir, spec)?
+            && idle.any(|supervisor| send(&supervisor.0, dir, &fds).is_ok());
+        if !is_reused {
+            self.request(dir, &fds)?;
+        }
+        Ok(Supervisor::from_fork_server(started_pipe.into(), socket))
     }
 
     fn request(&self, dir: &RunDir, fds: &[BorrowedFd<'_>; PASSED_FDS]) -> io::Result<()> {
@@ -121,9 +130,7 @@ impl ForkServer {
         // Use a read-only mount, because every supervisor and every container's init process is a
         // fork of this executable.
         let exe = ReadOnlyExe::new(Path::new(program));
-        let kind = SocketType::SEQPACKET;
-        let flags = SocketFlags::CLOEXEC;
-        let (socket, theirs) = socketpair(AddressFamily::UNIX, kind, flags, None)?;
+        let (socket, theirs) = request_sockets()?;
         let mut command = Command::new(exe.path());
         command
             .arg0(program)
@@ -154,6 +161,16 @@ impl Drop for ForkServerProcess {
     }
 }
 
+fn request_sockets() -> io::Result<(OwnedFd, OwnedFd)> {
+    let kind = SocketType::SEQPACKET;
+    Ok(socketpair(
+        AddressFamily::UNIX,
+        kind,
+        SocketFlags::CLOEXEC,
+        None,
+    )?)
+}
+
 /// Sends a request without blocking. A fork server whose socket is full counts as broken.
 fn send(socket: &OwnedFd, dir: &RunDir, fds: &[BorrowedFd<'_>; PASSED_FDS]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(PASSED_FDS))];
@@ -176,25 +193,34 @@ struct ForkRequest {
 }
 
 /// The fork server's main function. Forks supervisors until the agent closes the socket. In each
-/// forked child, this function runs the supervisor and returns its exit code.
+/// forked child, this function supervises one or more runs and returns the exit code.
 pub(super) fn serve(single_threaded: SingleThreaded) -> io::Result<ExitCode> {
     // Set the process name. The process was executed through `/proc/self/fd/N`, so its name would
     // otherwise be the number N.
     set_name(c"stoa")?;
     super::steps::compile_default_filters();
-    match fork_loop(single_threaded)? {
-        None => Ok(ExitCode::SUCCESS),
-        Some(ForkRequest { dir, fds }) => {
-            let [stdout, stderr, exit_pipe] = fds;
-            stdio::dup2_stdout(stdout)?;
-            stdio::dup2_stderr(stderr)?;
-            Ok(supervise::run(
-                &RunDir::new(dir),
-                Some(exit_pipe),
-                single_threaded,
-            ))
+    let mut next = fork_loop(single_threaded)?;
+    while let Some(ForkRequest { dir, fds }) = next {
+        let [stdout, stderr, socket] = fds;
+        stdio::dup2_stdout(stdout)?;
+        stdio::dup2_stderr(stderr)?;
+        let dir = RunDir::new(dir);
+        match supervise::run(&dir, single_threaded) {
+            SuperviseOutcome::Released if reuse::wait_while_idle(&socket)? => {
+                next = receive(&socket)?
+            }
+            SuperviseOutcome::Forked(child) => {
+                drop(socket);
+                return Ok(child.run(&dir));
+            }
+            outcome @ (SuperviseOutcome::Released | SuperviseOutcome::Exit(_)) => {
+                // The agent takes the closed socket for the end of this process, so the kernel closes it.
+                mem::forget(socket);
+                return Ok(outcome.finish(&dir));
+            }
         }
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Forks once for each request. In the forked child, returns that request. In the fork server,

@@ -24,7 +24,7 @@ pub(crate) fn kill_all(pids: &[i32]) {
 /// the signal goes to its supervisor, which stops the containers in order.
 pub fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
     if dir.has_plans()? {
-        let _has_ended = signal_leader(started, Signal::TERM);
+        follow::signal_supervisor(dir, Signal::TERM)?;
     } else {
         terminate(started, &follow::spec_or_default(dir)?);
     }

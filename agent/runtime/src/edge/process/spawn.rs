@@ -28,7 +28,7 @@ pub(super) fn try_spawn(
     parent: &ParentProcess,
     single_threaded: SingleThreaded,
 ) -> Option<Pid> {
-    if plan.own_pids || plan.pid_namespace.is_some() || !plan.steps.iter().all(may_share_memory) {
+    if plan.has_pid_namespace() || !is_unconfined(&plan.steps) {
         return None;
     }
     let spawn = PreparedSpawn::new(plan).ok()?;
@@ -46,17 +46,19 @@ pub(super) fn try_spawn(
     child.ok()?
 }
 
-/// Whether [`PreparedSpawn::isolate`] applies this step without allocating.
-const fn may_share_memory(step: &IsolationStep) -> bool {
-    matches!(
-        step,
-        IsolationStep::Session
-            | IsolationStep::Cgroup { .. }
-            | IsolationStep::Limit { .. }
-            | IsolationStep::Umask { .. }
-            | IsolationStep::OomScore { .. }
-            | IsolationStep::Descriptors
-    )
+/// Whether these steps enter no namespace and drop no privilege. [`PreparedSpawn::isolate`] applies
+/// them without allocating.
+pub(super) fn is_unconfined(steps: &[IsolationStep]) -> bool {
+    steps.iter().all(|step| {
+        matches!(
+            step,
+            IsolationStep::Session
+                | IsolationStep::Cgroup { .. }
+                | IsolationStep::Limit { .. }
+                | IsolationStep::Umask { .. }
+                | IsolationStep::Descriptors
+        )
+    })
 }
 
 /// What the child needs besides its plan.

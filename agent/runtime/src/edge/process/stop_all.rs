@@ -166,11 +166,7 @@ impl StoppingRun {
                 kill::request_stop(&self.dir, &started)
             }
             Some(started) if is_late => kill::force_kill(&self.dir, &started),
-            None if is_late => self
-                .dir
-                .read_claim()?
-                .as_ref()
-                .map_or(Ok(()), follow::kill_claimant),
+            None if is_late => follow::kill_supervisor(&self.dir),
             Some(_) | None => Ok(()),
         }
     }

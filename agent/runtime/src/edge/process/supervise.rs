@@ -8,11 +8,10 @@
 //! itself normally forked by `process/fork_server.rs`.
 
 use std::ffi::OsString;
-use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{io, mem, thread};
+use std::{io, thread};
 
 use nix::sys::signal::Signal;
 use rustix::io::Errno;
@@ -20,7 +19,7 @@ use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
 
 use super::container::ContainerTermination;
 use super::process_set::{ForkedChild, SupervisedRun};
-use super::{cgroup, enter, fork_server, kill};
+use super::{cgroup, enter, fork_server, kill, reuse};
 use crate::edge::files::is_disk_full;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
@@ -55,7 +54,7 @@ pub fn supervise(args: impl Iterator<Item = OsString>) -> ExitCode {
 fn dispatch(args: &[OsString], single_threaded: SingleThreaded) -> io::Result<ExitCode> {
     let dir = |number: usize| RunDir::new(PathBuf::from(&args[number]));
     match args.iter().map(|arg| arg.to_str()).collect::<Vec<_>>()[..] {
-        [Some("--dir"), _] => Ok(run(&dir(1), None, single_threaded)),
+        [Some("--dir"), _] => Ok(run(&dir(1), single_threaded).finish(&dir(1))),
         [Some("--nursery"), _] => fork_server::serve(single_threaded),
         [
             Some("--enter"),
@@ -85,32 +84,34 @@ fn dispatch(args: &[OsString], single_threaded: SingleThreaded) -> io::Result<Ex
     }
 }
 
-/// Supervises a run. `exit_pipe` is held open until this process exits, so that EOF on the pipe
-/// notifies the agent of the exit.
-pub(super) fn run(
-    dir: &RunDir,
-    exit_pipe: Option<OwnedFd>,
-    single_threaded: SingleThreaded,
-) -> ExitCode {
-    match supervise_run(dir, exit_pipe, single_threaded) {
-        Ok(SuperviseOutcome::Finished) => ExitCode::SUCCESS,
-        Ok(SuperviseOutcome::Claimed) => ExitCode::from(EXIT_ALREADY_CLAIMED),
-        Ok(SuperviseOutcome::Forked(child)) => child.run(dir),
-        Err(e) => {
-            log_run_error(dir, &e.to_string());
-            ExitCode::FAILURE
-        }
-    }
+/// Supervises a run.
+pub(super) fn run(dir: &RunDir, single_threaded: SingleThreaded) -> SuperviseOutcome {
+    supervise_run(dir, single_threaded).unwrap_or_else(|error| {
+        log_run_error(dir, &error.to_string());
+        SuperviseOutcome::Exit(ExitCode::FAILURE)
+    })
 }
 
-/// The reason why `supervise_run` returned in this process.
-enum SuperviseOutcome {
-    /// The run has finished and its exit record is written, or it is a Pod that starts again later.
-    Finished,
-    /// Another supervisor has claimed the run.
-    Claimed,
+/// The reason why [`run`] returned in this process.
+pub(super) enum SuperviseOutcome {
+    /// The run's exit record is written, and this process may take another run.
+    Released,
+    /// This process must exit. The run may have ended, be a Pod that starts again later, or have
+    /// another supervisor.
+    Exit(ExitCode),
     /// This process is a forked child of the supervisor.
     Forked(ForkedChild),
+}
+
+impl SuperviseOutcome {
+    /// Returns the exit code of a process that takes no further run.
+    pub(super) fn finish(self, dir: &RunDir) -> ExitCode {
+        match self {
+            Self::Released => ExitCode::SUCCESS,
+            Self::Exit(code) => code,
+            Self::Forked(child) => child.run(dir),
+        }
+    }
 }
 
 /// Writes a line about a run to `supervisor.log`.
@@ -125,11 +126,7 @@ pub(super) fn log_error(message: &str) {
     let _nobody_listens = io::stderr().write_all(line.as_bytes());
 }
 
-fn supervise_run(
-    dir: &RunDir,
-    exit_pipe: Option<OwnedFd>,
-    single_threaded: SingleThreaded,
-) -> io::Result<SuperviseOutcome> {
+fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<SuperviseOutcome> {
     // `setsid` fails if this process is a process group leader. Ignore that: such a supervisor
     // already has its own session.
     let _already_leads = setsid();
@@ -138,8 +135,10 @@ fn supervise_run(
     let spec = dir
         .spec()?
         .ok_or_else(|| io::Error::other("spec.json is missing"))?;
-    if !dir.claim(&RunClaim::for_current_process(false)?)? {
-        return Ok(SuperviseOutcome::Claimed);
+    let mut is_reusable = reuse::may_share_supervisor(dir, &spec).unwrap_or(false);
+    let claim = RunClaim::for_current_process(false)?;
+    if !dir.claim(&claim)? {
+        return Ok(SuperviseOutcome::Exit(EXIT_ALREADY_CLAIMED.into()));
     }
     let end = match SupervisedRun::new(dir, &spec, single_threaded, signals) {
         Ok(mut process_set) => {
@@ -147,6 +146,8 @@ fn supervise_run(
                 return Ok(SuperviseOutcome::Forked(child));
             }
             process_set.wait_for_children();
+            // An ephemeral container may have been added.
+            is_reusable &= process_set.containers.len() == 1;
             let is_suspended = process_set.is_suspended()?;
             let end = finish(process_set, &spec.cgroups)?;
             (!is_suspended).then_some(end)
@@ -159,11 +160,13 @@ fn supervise_run(
     };
     if let Some(end) = end {
         write_exit_record(dir, &end)?;
+        // A stop may be the host's shutdown, which must not wait for an idle supervisor.
+        if is_reusable && end.started_us.is_some() && end.stopped.is_none() {
+            dir.mark_released(&claim)?;
+            return Ok(SuperviseOutcome::Released);
+        }
     }
-    // The agent reads the exit record when `exit_pipe` closes, but only trusts the record once this
-    // process is gone. Leak the pipe, so that the kernel closes it at process exit.
-    mem::forget(exit_pipe);
-    Ok(SuperviseOutcome::Finished)
+    Ok(SuperviseOutcome::Exit(ExitCode::SUCCESS))
 }
 
 /// Kills all leftover processes and returns the run's exit record.

@@ -223,7 +223,8 @@ impl RecordFile {
         self.0.write_all_at(&[first], offset)
     }
 
-    fn locked<T>(
+    /// Calls `action` while holding the file's lock.
+    pub(super) fn locked<T>(
         &self,
         lock: FlockOperation,
         action: impl FnOnce() -> io::Result<T>,

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 
 use manifests::codec;
+use rustix::fs::FlockOperation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -57,6 +58,17 @@ impl RunDir {
             Ok(()) => Ok(true),
             Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(false),
             Err(e) => Err(e),
+        }
+    }
+
+    /// Calls `action`, which must write no record. Meanwhile, no supervisor can release the run.
+    pub(crate) fn while_unchanged<T>(
+        &self,
+        action: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        match RecordFile::open(&self.0)? {
+            Some(file) => file.locked(FlockOperation::LockShared, action),
+            None => action(),
         }
     }
 

@@ -29,6 +29,7 @@ fn claim(pid: i32) -> RunClaim {
         pid,
         ticks: u64::MAX,
         forbids: true,
+        is_released: true,
     }
 }
 
