@@ -39,6 +39,25 @@ pub(crate) fn runs_tasks_and_exchanges_messages() {
     });
 }
 
+/// The executor sends no token, as pymesos does not.
+pub(crate) fn is_recognised_on_its_own_network() {
+    host::run_test(async || {
+        let (cluster, address) = start_small_cluster().await?;
+        let agent = cluster.stoa(&["get", "agent/a1", "-o", "json"]).await?;
+        let mut executor = executor_info(MesosWireFormat::Json)?;
+        if agent.stdout.contains("\"Mounts\"") {
+            let networks = json!([{"name": "mesos-bridge"}]);
+            executor["container"] = json!({"type": "MESOS", "network_infos": networks});
+        }
+        let info = scheduler::framework_info("bridged", 600.0);
+        let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
+        launch_on(&mut framework, &executor, &[("ends", "end")]).await?;
+        framework.wait_for_state("ends", "TASK_FINISHED").await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
 async fn check_executor(address: &str, format: MesosWireFormat) -> TestResult<()> {
     let info = scheduler::framework_info("executor", 600.0);
     let mut framework = TestScheduler::start(address, format, info).await?;
@@ -88,16 +107,27 @@ async fn launch(
     format: MesosWireFormat,
     tasks: &[(&str, &str)],
 ) -> TestResult<Value> {
+    launch_on(framework, &executor_info(format)?, tasks).await
+}
+
+fn executor_info(format: MesosWireFormat) -> TestResult<Value> {
     let program = host::e2e_binary()?.display().to_string();
     let flag = match format {
         MesosWireFormat::Json => "",
         MesosWireFormat::Protobuf => " --protobuf",
     };
-    let executor = json!({
+    Ok(json!({
         "executor_id": {"value": ID},
         "command": {"value": format!("echo starting; exec '{program}' mesos-executor{flag}")},
         "resources": scheduler::resources(0.1, 64.0),
-    });
+    }))
+}
+
+async fn launch_on(
+    framework: &mut TestScheduler,
+    executor: &Value,
+    tasks: &[(&str, &str)],
+) -> TestResult<Value> {
     let offer = large_offer(framework).await?;
     let tasks: Vec<_> = tasks
         .iter()

@@ -35,7 +35,7 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 13] = [
+    let own: [(&str, fn()); 14] = [
         ("lifecycle::in_json", lifecycle::in_json),
         ("lifecycle::in_protobuf", lifecycle::in_protobuf),
         (
@@ -53,6 +53,10 @@ fn trials() -> Vec<Trial> {
         (
             "executor::runs_tasks_and_exchanges_messages",
             executor::runs_tasks_and_exchanges_messages,
+        ),
+        (
+            "executor::is_recognised_on_its_own_network",
+            executor::is_recognised_on_its_own_network,
         ),
         (
             "executor::gets_the_same_responses_as_from_mesos",

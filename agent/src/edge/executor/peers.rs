@@ -41,6 +41,9 @@ impl PeerResolver {
         request: &MesosRequest,
         likely: Vec<RunId>,
     ) -> Option<RunId> {
+        if !request.peer.ip().to_canonical().is_loopback() {
+            return self.resolve_in_pod_network(request, likely).await;
+        }
         let owner = request
             .owner
             .filter(|owner| owner.origin != ConnectionOrigin::Agent)?;
@@ -57,6 +60,39 @@ impl PeerResolver {
         known.insert(owner.inode, run.clone());
         Some(run)
     }
+
+    /// The host does not see the sockets of a run with its own network, so this looks at the
+    /// network namespace of each of `runs`.
+    async fn resolve_in_pod_network(
+        &self,
+        request: &MesosRequest,
+        runs: Vec<RunId>,
+    ) -> Option<RunId> {
+        let data_dir = Arc::clone(&self.data_dir);
+        let peer = request.peer;
+        let local = request.local;
+        let is_sender = move |run: &RunId| {
+            let pids = cgroup_pids(&data_dir, run);
+            let mut sockets = pids
+                .iter()
+                .filter_map(|pid| owner::of_peer_in_namespace(*pid, peer, local).ok());
+            let socket = sockets.next().flatten();
+            socket.is_some_and(|socket| any_holds(&pids, &socket))
+        };
+        let found = spawn_blocking(move || runs.into_iter().find(is_sender));
+        found.await.ok()?
+    }
+}
+
+fn cgroup_pids(data_dir: &AgentDataDir, run: &RunId) -> Vec<i32> {
+    let spec = follow::spec_or_default(&data_dir.run(run)).unwrap_or_default();
+    let cgroups = spec.cgroups.iter();
+    cgroups.flat_map(|group| cgroup::pids(group)).collect()
+}
+
+fn any_holds(pids: &[i32], socket: &SocketOwner) -> bool {
+    pids.iter()
+        .any(|pid| owner::holds_socket(*pid, socket.inode).unwrap_or(false))
 }
 
 /// Returns true if the sender runs as root or as the agent's user and is not part of a task.
@@ -76,12 +112,7 @@ pub(super) async fn is_host_tool(request: &MesosRequest) -> bool {
 /// Finds the run that owns a socket, using only cgroups and process ancestry. Environment variables
 /// are not trusted, because a process can set them.
 fn find_run(data_dir: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) -> Option<RunId> {
-    let is_in_cgroup = |run: &RunId| {
-        let cgroups = follow::spec_or_default(&data_dir.run(run)).map(|spec| spec.cgroups);
-        let cgroups = cgroups.unwrap_or_default();
-        let mut pids = cgroups.iter().flat_map(|group| cgroup::pids(group));
-        pids.any(|pid| owner::holds_socket(pid, owner.inode).unwrap_or(false))
-    };
+    let is_in_cgroup = |run: &RunId| any_holds(&cgroup_pids(data_dir, run), owner);
     if let Some(run) = likely.iter().find(|run| is_in_cgroup(run)) {
         return Some(run.clone());
     }

@@ -14,7 +14,7 @@ mod table;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub use origin::ConnectionOrigin;
 pub(crate) use origin::is_from_agent;
@@ -75,10 +75,26 @@ pub fn of_peer(peer: SocketAddr, local: SocketAddr) -> io::Result<Option<SocketO
         // `sock_diag` may be a stub that never finds a socket. Trust its "not found" result only if
         // it does find this server's end of the connection.
         Ok(None) if matches!(diag::find(local, peer), Ok(Some(_))) => None,
-        Ok(None) | Err(_) => table::find(peer, local)?,
+        Ok(None) | Err(_) => table::find(Path::new("/proc/net"), peer, |other| other == local)?,
     };
     // A socket that no process holds any more is reported with inode 0 and uid 0. Do not mistake it
     // for one of root's.
+    Ok(known.filter(|owner| owner.inode != 0))
+}
+
+/// Like [`of_peer`], for a connection that may come from the network namespace of the process `pid`.
+///
+/// # Errors
+/// The process has exited.
+pub fn of_peer_in_namespace(
+    pid: i32,
+    peer: SocketAddr,
+    local: SocketAddr,
+) -> io::Result<Option<SocketOwner>> {
+    let tables = PathBuf::from(format!("/proc/{pid}/net"));
+    // The process may have connected to its gateway, whose address the host has translated.
+    let is_this_port = |other: SocketAddr| other.port() == local.port();
+    let known = table::find(&tables, canonical(peer), is_this_port)?;
     Ok(known.filter(|owner| owner.inode != 0))
 }
 
@@ -146,7 +162,10 @@ pub(crate) async fn lookup(
 
 /// Returns both addresses in canonical form if both are loopback addresses.
 fn loopback_pair(peer: SocketAddr, local: SocketAddr) -> Option<(SocketAddr, SocketAddr)> {
-    let plain = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
-    let ends = (plain(peer), plain(local));
+    let ends = (canonical(peer), canonical(local));
     (ends.0.ip().is_loopback() && ends.1.ip().is_loopback()).then_some(ends)
+}
+
+fn canonical(end: SocketAddr) -> SocketAddr {
+    SocketAddr::new(end.ip().to_canonical(), end.port())
 }

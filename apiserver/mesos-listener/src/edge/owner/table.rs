@@ -3,8 +3,9 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
-use super::SocketOwner;
+use super::{SocketOwner, canonical};
 
 /// A socket in `/proc/net/tcp`, `tcp6`, `udp` or `udp6`.
 #[derive(Clone, Copy, Debug)]
@@ -36,34 +37,35 @@ impl SocketTableRow {
     }
 }
 
-/// Finds the socket with local address `own` and peer address `other`.
-pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<SocketOwner>> {
+/// Finds the TCP socket with the local address `own`, whose peer's address satisfies `is_other`.
+/// `tables` is a directory such as `/proc/net`.
+pub(super) fn find(
+    tables: &Path,
+    own: SocketAddr,
+    is_other: impl Fn(SocketAddr) -> bool,
+) -> io::Result<Option<SocketOwner>> {
     if own.is_ipv4() {
-        let found = search(&fs::read_to_string("/proc/net/tcp")?, own, other);
+        let found = search(&fs::read_to_string(tables.join("tcp"))?, own, &is_other);
         if found.is_some() {
             return Ok(found);
         }
     }
-    match fs::read_to_string("/proc/net/tcp6") {
-        Ok(table) => Ok(search(&table, to_ipv6_mapped(own), to_ipv6_mapped(other))),
+    // A program may connect to an IPv4 address from an IPv6 socket.
+    match fs::read_to_string(tables.join("tcp6")) {
+        Ok(table) => Ok(search(&table, own, &is_other)),
         // The host has no IPv6.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Converts an IPv4 address to its IPv4-mapped IPv6 form, because a program may connect to an IPv4
-/// address from an IPv6 socket.
-fn to_ipv6_mapped(end: SocketAddr) -> SocketAddr {
-    match end.ip() {
-        IpAddr::V4(four) => SocketAddr::new(four.to_ipv6_mapped().into(), end.port()),
-        IpAddr::V6(_) => end,
-    }
-}
-
-fn search(table: &str, own: SocketAddr, other: SocketAddr) -> Option<SocketOwner> {
+fn search(
+    table: &str,
+    own: SocketAddr,
+    is_other: impl Fn(SocketAddr) -> bool,
+) -> Option<SocketOwner> {
     let mut rows = table.lines().filter_map(SocketTableRow::parse);
-    let found = rows.find(|row| row.local == own && row.remote == other)?;
+    let found = rows.find(|row| canonical(row.local) == own && is_other(canonical(row.remote)))?;
     Some(found.owner)
 }
 
@@ -100,11 +102,14 @@ mod tests {
     #[cfg(target_endian = "little")]
     fn a_socket_is_found_by_both_ends() {
         let end = |port| SocketAddr::new([127, 0, 0, 1].into(), port);
-        let found = |own, other| search(TABLE, own, other).map(|owner| (owner.uid, owner.inode));
+        let found = |own, other| {
+            let owner = search(TABLE, own, |remote| remote == other)?;
+            Some((owner.uid, owner.inode))
+        };
         assert_eq!(found(end(50000), end(5050)), Some((1000, 4711)));
         assert_eq!(found(end(5050), end(50000)), Some((0, 12)));
-        assert_eq!(found(end(50001), end(5050)), None);
-        let six = |port| to_ipv6_mapped(end(port));
-        assert_eq!(found(six(50001), six(5050)), Some((1001, 4712)));
+        assert_eq!(found(end(50002), end(5050)), None);
+        assert_eq!(found(end(50000), end(5051)), None);
+        assert_eq!(found(end(50001), end(5050)), Some((1001, 4712)));
     }
 }
