@@ -88,7 +88,10 @@ impl<'a> OfferSearch<'a> {
             )],
             _ => self.place_gang()?,
         };
-        self.request_missing_offers(&chosen)?;
+        if let Err(refusal) = self.request_missing_offers(&chosen) {
+            self.set_aside(chosen);
+            return Err(refusal);
+        }
         let is_joint = chosen
             .windows(2)
             .any(|pair| pair[0].1.index != pair[1].1.index);
@@ -134,6 +137,22 @@ impl<'a> OfferSearch<'a> {
             }));
         }
         Err(refusal)
+    }
+
+    /// Counts a launch that waits for its offers, so that later units of this round rank the agents as
+    /// if it had happened. Otherwise they would all wait for one agent, and be launched one a round.
+    fn set_aside(&mut self, chosen: Vec<(&Arc<Task>, OfferChoice)>) {
+        // A search in one offer is the scheduler's own choice, and it may try the next offer.
+        if self.offers.len() == 1 {
+            return;
+        }
+        for (task, choice) in chosen {
+            let offer = &mut self.offers[choice.index];
+            if choice.partner.is_none() {
+                offer.free = choice.left;
+            }
+            offer.scores.add(offer.counted(task));
+        }
     }
 
     fn place_gang(&mut self) -> Result<Vec<(&'a Arc<Task>, OfferChoice)>, AcceptRefusal> {

@@ -74,6 +74,11 @@ class TaskUnit:
         if any(launch.fit.is_choice for launch in plan):
             if self._creates_objects:
                 _request_offers(plan)
+                # Later units must rank the agents as if it had been launched, or they would all wait for one agent.
+                # A search in one offer is the scheduler's own choice, and it may try the next offer.
+                if len(offers) > 1:
+                    for launch in plan:
+                        launch.offer._charge(launch._replace(fit=launch.fit._replace(is_choice=True)), 1)
                 return False
             # The allocator places a gang only as a whole.
             plan = [launch._replace(fit=launch.fit._replace(is_choice=True)) for launch in plan]

@@ -284,6 +284,22 @@ fn a_launch_that_creates_an_object_asks_for_an_offer_of_its_best_agent() {
 }
 
 #[test]
+fn launches_that_wait_for_offers_do_not_all_wait_for_one_agent() {
+    let mut fixture = ChoiceFixture::new(|round| {
+        for mut unit in std::mem::take(&mut round.pending) {
+            unit.create(Task::new("helper", TaskSpec::default()));
+            unit.best_fit(&mut round.offers).ok();
+        }
+    });
+    let free = [("n1", 1), ("n2", 1), ("n3", 1)];
+    fixture.pending("a b c");
+    let mut sent = fixture.step(0, "a b c", &free);
+    sent.extend(fixture.step(1, "a b c", &free));
+    sent.retain(|request| request.starts_with("offer"));
+    assert_eq!(sent, ["offer n1 for a", "offer n2 for b", "offer n3 for c"]);
+}
+
+#[test]
 fn a_task_beyond_the_bounds_of_the_scores_gets_offers() {
     let mut fixture = ChoiceFixture::new(best_fit);
     fixture.pending("unlisted");
