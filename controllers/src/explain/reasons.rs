@@ -155,6 +155,9 @@ pub(super) fn precheck(
     if let Some(explanation) = super::quota::explain_quota(cache, &unit) {
         return Precheck::explained(explanation);
     }
+    if let Some(explanation) = super::external::explain_choice(cache, &unit) {
+        return Precheck::explained(explanation);
+    }
     let missing = unit.tasks.iter().find_map(|task| {
         explain_volumes(cache, &task.shape).or_else(|| explain_reservation(cache, cached, task))
     });
@@ -162,10 +165,7 @@ pub(super) fn precheck(
         return Precheck::explained(explanation);
     }
     if unit.is_chosen() {
-        return match super::external::explain_choice(cache, &unit) {
-            Some(explanation) => Precheck::explained(explanation),
-            None => prepare_scan(view, cached, unit),
-        };
+        return prepare_scan(view, cached, unit);
     }
     match super::external::explain_scheduler(cached, queue.demand(framework, class)) {
         Some(explanation) => Precheck::explained(explanation),

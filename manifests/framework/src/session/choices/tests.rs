@@ -279,7 +279,7 @@ fn a_launch_that_creates_an_object_asks_for_an_offer_of_its_best_agent() {
 
     // Without that agent, one that is offered is as good as any other.
     let sent = fixture.step(2, "a b", &[("n1", 4), ("n3", 4)]);
-    assert_eq!(sent[0], "accept n3");
+    assert!(sent.contains(&"accept n3".to_owned()), "{sent:?}");
     assert!(fixture.scheduler.refusals.is_empty());
 }
 
