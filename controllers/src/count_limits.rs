@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::fairness::Shares;
-use crate::model::{CachedFramework, CachedTask, ObjectName};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{ExceededQuota, ObjectCache, QuotaUsage};
 
 /// A limit that is reached.
@@ -36,6 +36,52 @@ pub(crate) fn limit_on_offers<'a>(
     let waiting = cache.waiting_usage(key);
     let exceeded = cache.exceeded_quota(&key.namespace, &QuotaUsage::smallest(), &waiting);
     exceeded.map(CountLimit::Quota)
+}
+
+/// Whether the framework could start nothing on the agent, because it has no executor there and its
+/// other executors leave no place in a quota for a further one with a task.
+pub(crate) fn lacks_place_for_executor(
+    cache: &ObjectCache,
+    framework: &ObjectKey,
+    agent: &ObjectName,
+) -> bool {
+    let count = cache.executor_count(framework);
+    if count == 0 {
+        return false;
+    }
+    let Some(limit) = cache.task_count_limit(&framework.namespace) else {
+        return false;
+    };
+    let is_own_executor =
+        |task: &Arc<CachedTask>| task.is_executor() && task.framework == *framework;
+    count + 2 > limit && !cache.tasks_on(agent).any(is_own_executor)
+}
+
+/// Returns the quota in which the unit has no place for as long as its framework's idle executors stay.
+pub(crate) fn quota_held_by_executors<'a>(
+    cache: &'a ObjectCache,
+    unit: &[Arc<CachedTask>],
+) -> Option<ExceededQuota<'a>> {
+    let new = unit.iter().find(|task| task.is_executor())?;
+    let exceeded = blocking_quota(cache, unit)?;
+    let is_idle = |executor: &&Arc<CachedTask>| {
+        let mut tasks = executor
+            .agent
+            .iter()
+            .flat_map(|agent| cache.tasks_on(agent));
+        !tasks.any(|task| {
+            !task.is_executor()
+                && task.framework == executor.framework
+                && task.executor == executor.executor
+        })
+    };
+    let mut idle = cache
+        .executors_of(&new.framework)
+        .filter(is_idle)
+        .peekable();
+    idle.peek()?;
+    let usage = QuotaUsage::of(idle.chain(unit).map(Arc::as_ref));
+    (usage.amount(exceeded.entry) > exceeded.entry.hard).then_some(exceeded)
 }
 
 /// Whether quotas are charged for the task only when it starts. A pending Task has been charged already.

@@ -33,7 +33,7 @@ use self::binding::BindFailure;
 use super::Allocator;
 use super::externals::{FreedByStamp, OfferRecipient};
 use super::offers::OfferContext;
-use crate::count_limits::{limit_on_offers, quota_in_way};
+use crate::count_limits::{lacks_place_for_executor, limit_on_offers, quota_in_way};
 use crate::effect::QueuedWrite;
 use crate::ledger::ChargeTarget;
 use crate::model::{CachedFramework, ObjectKey, ObjectName, ReservedParts};
@@ -312,7 +312,11 @@ impl<'a> AllocationRound<'a> {
             || quota_in_way(self.cache, &unit.tasks, being_bound).is_some()
     }
 
-    fn would_refuse_again(&self, to: &OfferRecipient, agent: &ObjectName) -> bool {
+    /// Whether a launch on the agent would be dropped, so that an offer of it is useless.
+    fn would_drop_launch(&self, to: &OfferRecipient, agent: &ObjectName) -> bool {
+        if lacks_place_for_executor(self.cache, &to.framework.key, agent) {
+            return true;
+        }
         self.allocator.externals.would_refuse_again(
             self.cache,
             &self.allocator.accounts,

@@ -32,6 +32,8 @@ pub(super) struct CacheIndex {
     successors: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The pending critical Pods of each framework.
     critical: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The active Mesos executors of each framework.
+    executors: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     topology: u64,
 }
 
@@ -44,6 +46,19 @@ impl ObjectCache {
     /// Returns the agent's tasks other than daemons.
     pub(crate) fn work_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
         self.tasks_on(agent).filter(|task| !task.is_daemon())
+    }
+
+    /// Returns the framework's Mesos executors that hold resources.
+    pub(crate) fn executors_of(
+        &self,
+        framework: &ObjectKey,
+    ) -> impl Iterator<Item = &Arc<CachedTask>> {
+        self.lookup_tasks(self.index.executors.get(framework))
+    }
+
+    /// Returns how many those are.
+    pub(crate) fn executor_count(&self, framework: &ObjectKey) -> usize {
+        self.index.executors.get(framework).map_or(0, BTreeSet::len)
     }
 
     /// Returns the tasks that are being killed, deleted or evicted, and are still charged. An evicted
@@ -221,6 +236,9 @@ impl CacheIndex {
             unlink(&mut self.active, old.agent.as_ref(), &old.key);
             unlink(&mut self.members, old.group.as_ref(), &old.key);
             self.stopping.remove(&old.key);
+            if old.is_executor() {
+                unlink(&mut self.executors, Some(&old.framework), &old.key);
+            }
             if let Some(at) = old.overrun_at() {
                 self.backfilled.remove(&(at, old.key.clone()));
             }
@@ -237,6 +255,10 @@ impl CacheIndex {
             && let Some(agent) = &new.agent
         {
             let tasks = self.active.entry(agent.clone()).or_default();
+            tasks.insert(new.key.clone());
+        }
+        if new.is_active() && new.is_executor() {
+            let tasks = self.executors.entry(new.framework.clone()).or_default();
             tasks.insert(new.key.clone());
         }
         if new.is_stopping_promptly() && (new.is_active() || new.retries_now) {

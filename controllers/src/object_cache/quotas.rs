@@ -119,6 +119,14 @@ impl ObjectCache {
             })
     }
 
+    /// Returns the lowest number of tasks that a quota allows in the namespace.
+    pub(crate) fn task_count_limit(&self, namespace: &str) -> Option<usize> {
+        let entries = self.quota_entries(namespace).map(|found| found.entry);
+        let counts = entries.filter(|entry| matches!(entry.measure, TaskMeasure::Tasks));
+        let lowest = counts.map(|entry| entry.hard).min()?;
+        usize::try_from(lowest.get() / units(1).get()).ok()
+    }
+
     /// Returns how many times the quotas leave enough for `each`, if they bound that.
     pub(crate) fn count_within_quota(&self, namespace: &str, each: &QuotaUsage) -> Option<i64> {
         let counts = self

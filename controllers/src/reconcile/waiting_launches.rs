@@ -1,7 +1,7 @@
 //! Ends the waiting launches that will not start, so that their frameworks launch them elsewhere.
 //!
 //! One is dropped if its agent is gone or draining, its executor or another task of its group has ended, or
-//! its spec was changed. It is also dropped once it has been *stuck* for [`STUCK_MAX`].
+//! its spec was changed, or if idle executors of its framework keep it out of a quota. It is also dropped once it has been *stuck* for [`STUCK_MAX`].
 //!
 //! It is stuck while no limit explains its wait. Other work may take every place that a limit frees, so it is
 //! also stuck from when that happens while its agent has no room for it. It is not while earlier launches of
@@ -16,7 +16,7 @@ use manifests::lifecycle::{self, TaskState};
 use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
-use crate::count_limits::blocking_quota;
+use crate::count_limits::{blocking_quota, quota_held_by_executors};
 use crate::model::{CachedTask, ObjectKey, ObjectName, WaitingLaunch, is_within};
 use crate::object_cache::{CacheChange, ObjectCache, QuotaUsage};
 use crate::placement::{ColocatedRequest, HoldBypass, check_fit};
@@ -26,6 +26,9 @@ use crate::txn;
 
 /// Long enough for most batch tasks in its way to end. Its framework may get no offers meanwhile.
 const STUCK_MAX: Span = Span::from_mins(5);
+
+/// Some executors exit soon after their last task. The others stay until their framework ends.
+const IDLE_EXECUTOR_MAX: Span = Span::from_secs(30);
 
 /// The interval between checks. Nothing is dropped at its first one, because the watch may not have shown
 /// the rest of its accept yet.
@@ -100,6 +103,9 @@ impl WaitingLaunchReconciler {
             let since = before.get(&task.key).copied();
             let (timeout, message) = match obstacle(cache, task, launch) {
                 Some(message) => (CHECK_INTERVAL, message),
+                None if let Some(message) = executors_in_way(cache, task) => {
+                    (IDLE_EXECUTOR_MAX, message)
+                }
                 None if starts.is_stuck(cluster, task, launch, since.is_some(), now) => {
                     let agent = &launch.agent;
                     let text = format!(
@@ -185,6 +191,19 @@ fn obstacle(cache: &ObjectCache, task: &Arc<CachedTask>, launch: &WaitingLaunch)
         None => format!("agent {name} is gone"),
     };
     Some(format!("it waited for a limit, and {cause}"))
+}
+
+/// Returns a message if the launch needs a new executor, and its framework's idle ones fill a quota.
+fn executors_in_way(cache: &ObjectCache, task: &Arc<CachedTask>) -> Option<String> {
+    // An executor stays for as long as one of its tasks does.
+    if task.is_executor() {
+        return None;
+    }
+    let exceeded = quota_held_by_executors(cache, &cache.launch_unit(task)?)?;
+    Some(format!(
+        "it needs a new executor, and the framework's idle executors leave no place for that in {} of ResourceQuota {}",
+        exceeded.entry.name, exceeded.quota.key.name
+    ))
 }
 
 /// Whether the unit would fit on its agent without the offers there.

@@ -127,7 +127,7 @@ impl AllocationRound<'_> {
             };
             let agent = self.cache.agents.get(&name).filter(|agent| {
                 may_offer(self.cache, &to.framework, pool, agent, self.now)
-                    && !self.would_refuse_again(to, &name)
+                    && !self.would_drop_launch(to, &name)
             });
             if agent.is_some_and(|agent| {
                 self.grant_either(to, agent, |round| round.grant_on(to, agent, wanted, slice))

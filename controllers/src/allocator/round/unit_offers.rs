@@ -108,7 +108,7 @@ impl AllocationRound<'_> {
                 &self.with_ports(target, amount),
                 to.framework.demand.requirements.minimums(&to.pool),
             ) || is_in_order && self.is_declined(&to, target, amount)
-                || self.would_refuse_again(&to, &target.agent)
+                || self.would_drop_launch(&to, &target.agent)
         };
         if !is_within_demand(self.allocator.offers(), &to.framework, context.total)
             || context.unit.is_placeholder() && self.is_at_limit(&to.framework, &to.pool)

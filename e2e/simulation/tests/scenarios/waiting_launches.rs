@@ -308,6 +308,33 @@ fn an_executor_waits_with_its_tasks_and_ends_with_them() {
 }
 
 #[test]
+fn idle_executors_that_fill_a_quota_get_the_next_tasks() {
+    let mut cluster = MesosCluster::start("quota team pods=2\nagent n2 cpus=4 mem=4Gi");
+    let mut second = executor();
+    second["metadata"]["name"] = "f".into();
+    let mut in_second = in_executor("y", None);
+    in_second["spec"]["executor"] = "f".into();
+    cluster.launch(&[executor(), in_executor("x", None)]);
+    cluster.launch(&[second, in_second]);
+    cluster.pass(60);
+    assert_eq!(cluster.states("e,x,f,y"), "Staging Staging Pending Pending");
+
+    cluster.play("finish x");
+    cluster.pass(40);
+    assert_eq!(cluster.states("f,y"), "Dropped Dropped");
+    let offered = |cluster: &MesosCluster| {
+        let offers = cluster.sim.server.all("offers");
+        Vec::from_iter(offers.map(|offer| offer["spec"]["agent"].clone()))
+    };
+    let home = cluster.task("e")["spec"]["agent"].clone();
+    assert_eq!(offered(&cluster), std::slice::from_ref(&home));
+
+    cluster.play("finish e");
+    cluster.pass(5);
+    assert!(offered(&cluster).iter().any(|agent| *agent != home));
+}
+
+#[test]
 fn a_waiting_launch_gets_the_ports_and_the_reservations_that_it_has_named() {
     let mut cluster = MesosCluster::start(
         "pool p cap=1
