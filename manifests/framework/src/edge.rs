@@ -3,6 +3,7 @@
 
 mod lease;
 mod signals;
+mod timer;
 mod watches;
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -28,6 +29,7 @@ use manifests::kinds::{self, Framework};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lease::{BLOCKING_MAX, SchedulerLease};
+use self::timer::RoundTimer;
 use crate::request::DriverRequest;
 use crate::session::DriverSession;
 use crate::watched::WatchedKind;
@@ -37,12 +39,6 @@ const BACKOFF: Backoff = Backoff::exponential(50, 2_000);
 
 /// How long a starting driver tries to reach a server. An election takes two seconds.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The time between a change and its round, in which more changes arrive.
-const BATCH_DELAY: Duration = Duration::from_millis(20);
-
-/// The longest time between two rounds. A backoff ends without a change.
-const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this time a round starts without scores.
 const SCORES_TIMEOUT: Duration = Duration::from_secs(3);
@@ -263,8 +259,7 @@ impl Driver {
         for kind in &self.watched {
             session.await_list(*kind);
         }
-        let mut due = Instant::now();
-        let mut delay = BATCH_DELAY;
+        let mut timer = RoundTimer::new(Instant::now());
         while !session.is_finished {
             let watched = tokio::select! {
                 next = offers.next() => next.map(|it| session.on_offer(&it)),
@@ -286,10 +281,10 @@ impl Driver {
                     Err(error) if error.is_not_found() => return Err(DriverError::NoKind((kind.plural)(), error)),
                     next => next.map(|update| session.on_watched(kind, &update, scheduler)),
                 },
-                () = sleep_until(due) => {
-                    // The watches catch up after a long round.
-                    delay = self.run_round(&mut session, scheduler).await.clamp(BATCH_DELAY, ROUND_INTERVAL);
-                    due = Instant::now() + ROUND_INTERVAL;
+                () = sleep_until(timer.due()) => {
+                    let started = Instant::now();
+                    let took = self.run_round(&mut session, scheduler).await;
+                    timer.on_round(started, took, Instant::now());
                     continue;
                 }
             };
@@ -301,7 +296,8 @@ impl Driver {
                     session.warn("no rounds yet", text, scheduler, Timestamp::now());
                 }
                 Err(_retried) => {}
-                Ok(()) => due = due.min(Instant::now() + delay),
+                Ok(()) if session.take_task_end() => timer.on_task_end(Instant::now()),
+                Ok(()) => timer.on_change(Instant::now()),
             }
         }
         Ok(())

@@ -61,6 +61,8 @@ pub struct DriverSession {
     waits_sent_at: Timestamp,
     /// When each recent warning was passed on.
     warned_at: BTreeMap<String, Timestamp>,
+    /// Whether a task has given back its resources since [`Self::take_task_end`].
+    has_task_end: bool,
     /// How long the scheduler took for the last round.
     pub(crate) round_time: std::time::Duration,
     /// Whether the scheduler has finished.
@@ -91,6 +93,7 @@ impl DriverSession {
             effort: SearchEffort::default(),
             waits_sent_at: Timestamp::default(),
             warned_at: BTreeMap::new(),
+            has_task_end: false,
             round_time: std::time::Duration::ZERO,
             is_finished: false,
         }
@@ -144,6 +147,9 @@ impl DriverSession {
         let tasks = &mut self.cache.tasks;
         for (changed, mut old) in tasks.apply_by(update, name, |it| Some(Arc::new(it.clone()))) {
             let new = tasks.records().get(&changed);
+            let is_active = |task: &Arc<Task>| progress(task).state.is_active();
+            self.has_task_end |= old.as_ref().is_some_and(is_active) && !new.is_some_and(is_active);
+
             let waiting = new
                 .map(|it| progress(it))
                 .filter(|it| it.state == TaskState::Pending);
@@ -163,6 +169,11 @@ impl DriverSession {
             self.unobserved_changes
                 .remove(&(Task::plural(&()).into(), changed));
         }
+    }
+
+    /// Whether a task has given back its resources since the last call.
+    pub(crate) fn take_task_end(&mut self) -> bool {
+        std::mem::take(&mut self.has_task_end)
     }
 
     /// Whether the next round can use the allocator's scores.
