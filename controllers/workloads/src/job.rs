@@ -11,6 +11,7 @@ mod indexes;
 mod new_pods;
 mod progress;
 mod running;
+mod stop_order;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,6 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::dependency;
 use manifests::workload::JobCancellation;
-use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
@@ -102,9 +102,7 @@ impl WorkloadController for JobController {
         }
 
         let plan = sync::reconcile(job, spec, &pods, context);
-        if !plan.is_empty() {
-            running.on_write(context.now);
-        }
+        running.on_plan(&plan, context.now);
         plan
     }
 }
@@ -152,9 +150,7 @@ fn expire(job: &Job, context: &SyncContext<'_>) -> Option<WritePlan> {
         plan.requeue(expires);
     } else if !job.is_terminating() {
         // The time to live may have been extended since.
-        let version = json!({ "resourceVersion": job.metadata.resource_version });
-        let options = json!({ "propagationPolicy": "Foreground", "preconditions": version });
-        plan.delete_with(job, options);
+        plan.delete_version(job, "Foreground");
     }
     Some(plan)
 }

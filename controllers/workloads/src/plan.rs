@@ -85,6 +85,13 @@ impl WritePlan {
         self.delete_with(object, json!({ "propagationPolicy": "Background" }));
     }
 
+    /// Deletes the cached version of an object, with this `propagationPolicy`.
+    pub(crate) fn delete_version(&mut self, object: &impl ApiObject, propagation: &str) {
+        let version = json!({ "resourceVersion": object.meta().resource_version });
+        let options = json!({ "propagationPolicy": propagation, "preconditions": version });
+        self.delete_with(object, options);
+    }
+
     /// Deletes any version of an object, with these DeleteOptions.
     pub(crate) fn delete_with(&mut self, object: &impl ApiObject, mut options: Value) {
         options["preconditions"]["uid"] = object.uid().into();

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use manifests::bundle::TransactionVerb;
 
 use super::progress::is_placed;
 use super::tracking::is_tracked;
 use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;
 use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
 use crate::pods;
 
 /// The interval between the plans of a Job whose Pods wait for capacity. Each plan writes the whole Job.
@@ -21,7 +23,7 @@ const BATCH_INTERVAL: SignedDuration = SignedDuration::from_millis(200);
 pub(super) struct RunningJob {
     /// The Pods that a plan may depend on, and those that have changed since the last plan.
     relevant: BTreeSet<NamespacedName>,
-    /// When the last plan with writes was made.
+    /// When the last plan with writes was made, unless that deleted Pods.
     written_at: Option<Timestamp>,
 }
 
@@ -38,8 +40,14 @@ impl RunningJob {
         self.relevant.insert(pod);
     }
 
-    pub(super) const fn on_write(&mut self, now: Timestamp) {
-        self.written_at = Some(now);
+    pub(super) fn on_plan(&mut self, plan: &WritePlan, now: Timestamp) {
+        let mut verbs = plan.operations.iter().map(|write| write.verb);
+        if verbs.any(|verb| verb == TransactionVerb::Delete) {
+            // If it conflicts, its Pods would go on starting until the end of a batch.
+            self.written_at = None;
+        } else if !plan.is_empty() {
+            self.written_at = Some(now);
+        }
     }
 
     /// Returns the relevant Pods in the order of their names.

@@ -17,7 +17,7 @@ use super::gang::rejection_message;
 use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
 use super::tracking::{is_tracked, set_tracked};
-use super::{time_limits, true_condition};
+use super::{stop_order, time_limits, true_condition};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
@@ -107,8 +107,7 @@ impl<'a> JobSync<'a> {
         let deadline = self.start();
         let outcome = outcome(self.job, self.progress, deadline, self.context.now);
         if outcome.is_some() {
-            let active = self.progress.active.iter().copied();
-            self.deleted = active.take(self.batch_max()).collect();
+            self.deleted = self.next_to_delete(self.progress.active.clone());
             if let Some(text) = self.deleted.iter().find_map(|pod| last_failure(pod)) {
                 self.plan.warn(self.job, "ContainerFailed", text);
             }
@@ -134,7 +133,7 @@ impl<'a> JobSync<'a> {
         self.plan
     }
 
-    /// Returns how many Pods one plan may count or delete. A gang is never divided.
+    /// Returns how many Pods one plan may count. A gang is never divided.
     fn batch_max(&self) -> usize {
         if self.progress.is_gang {
             usize::MAX
@@ -228,8 +227,14 @@ impl<'a> JobSync<'a> {
         let spares_placed = progress.is_array && !self.is_suspended();
         let excess = kept.into_iter().skip(progress.wanted());
         surplus.extend(excess.filter(|pod| !(spares_placed && is_placed(pod))));
-        surplus.truncate(self.batch_max());
-        surplus
+        self.next_to_delete(surplus)
+    }
+
+    fn next_to_delete(&self, unwanted: Vec<&'a CachedPod>) -> Vec<&'a CachedPod> {
+        if self.progress.is_gang {
+            return unwanted;
+        }
+        stop_order::next_to_delete(unwanted, BATCH_MAX)
     }
 
     /// Whether a delay is over. If not, the Job is reconciled again when it is.
@@ -295,7 +300,13 @@ impl<'a> JobSync<'a> {
         let limit = |failed| progress.limit_failed(&before, failed);
         self.status.failed = self.status.failed.map(limit);
         for pod in &self.deleted {
-            self.plan.delete(*pod);
+            // A Pod that has finished meanwhile must stay, with its logs. For the others, the
+            // patch of the finalizer names the version.
+            if progress.counts_when_deleted(pod) {
+                self.plan.delete_version(*pod, "Background");
+            } else {
+                self.plan.delete(*pod);
+            }
             let message = format!("Deleted pod: {}", pod.name());
             self.plan.event(self.job, "SuccessfulDelete", message);
         }

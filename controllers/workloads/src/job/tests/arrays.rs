@@ -82,3 +82,26 @@ fn a_counted_pod_is_still_released_when_its_labels_change() {
     job.settle();
     assert_eq!(job.pods[&name]["metadata"]["ownerReferences"], json!([]));
 }
+
+#[test]
+fn a_cancellation_first_deletes_the_pods_that_cannot_change_meanwhile() {
+    let mut job = indexed(9, 9, &json!({ "backoffLimitPerIndex": 0 }));
+    job.job["spec"]["template"]["metadata"]["annotations"] = json!({ "stoa.dev/array": "true" });
+    job.settle();
+    job.pod("j-0-")["status"] = json!({ "phase": "Running", "startTime": job.inner.now });
+    job.settle();
+    job.job["metadata"]["annotations"][JobCancellation::ANNOTATION] = json!(JobCancellation::ALL);
+    job.inner.put("jobs", job.job.clone());
+
+    let mut deletes = job.inner.reconcile("j").operations;
+    deletes.retain(|write| write.verb == TransactionVerb::Delete);
+    let indexes = Vec::from_iter(deletes.iter().map(|write| &write.target.name[..3]));
+    assert_eq!(indexes, ["j-8", "j-7", "j-6", "j-5"]);
+    for delete in &deletes {
+        let version = &delete.body["preconditions"]["resourceVersion"];
+        assert!(version.is_string(), "a finished Pod would lose its logs");
+    }
+
+    job.settle();
+    assert_eq!(job.counts()[..2], [0, 1]);
+}
