@@ -166,3 +166,20 @@ pub(crate) fn a_confined_run_shares_no_supervisor() {
         "{claim:?}"
     );
 }
+
+pub(crate) fn a_mesos_task_leaves_its_supervisor_to_others_unless_it_changes_user() {
+    let host = TestHost::started();
+    let finished_claim = |name: &str, user: Option<&str>| {
+        let info = json!({"name": name, "task_id": {"value": name}});
+        let spec = json!({"command": ["true"], "mesos": {"task": info, "user": user}});
+        host.cluster.put(name, &json!({"spec": spec}));
+        host.until_state(name, "Finished");
+        let pid = supervisor(&host, name);
+        until_true("the supervisor's exit", || !is_alive(pid.into()));
+        host.records(name).read_claim().unwrap().unwrap()
+    };
+    assert!(finished_claim("own", None).is_released);
+    if runtime::edge::kernel::host::features().has_host_users() {
+        assert!(!finished_claim("other", Some("nobody")).is_released);
+    }
+}

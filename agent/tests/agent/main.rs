@@ -157,6 +157,7 @@ fn trials() -> Vec<Trial> {
             no_run_is_lost_if_the_fork_server_dies_during_launches
             a_supervisor_takes_further_runs_and_exits_when_idle
             a_confined_run_shares_no_supervisor
+            a_mesos_task_leaves_its_supervisor_to_others_unless_it_changes_user
         }
         multi_process {
             processes_start_in_order_and_stop_in_reverse

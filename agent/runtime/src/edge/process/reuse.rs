@@ -18,9 +18,9 @@ use rustix::net::{SendFlags, Shutdown, send, shutdown};
 use tokio::io::AsyncReadExt;
 
 use super::spawn::is_unconfined;
-use crate::RunSpec;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::signals::{SupervisorSignal, SupervisorSignals};
+use crate::{IsolationStep, RunSpec};
 
 /// How long a supervisor waits for another run. With fewer starts than that, their cost is negligible.
 const IDLE_TIMEOUT: Timespec = Timespec {
@@ -39,14 +39,18 @@ pub(super) fn may_share_supervisor(dir: &RunDir, spec: &RunSpec) -> io::Result<b
         return Ok(false);
     }
     let Some(run) = &spec.container_spec else {
-        return Ok(!dir.has_plans()? && is_unconfined(&spec.steps));
+        // Root's Mesos task has its own mounts, which only open its sandbox to other users.
+        let is_shareable = |step| is_unconfined(step) || matches!(step, IsolationStep::Root(_));
+        return Ok(!dir.has_plans()? && spec.steps.iter().all(is_shareable));
     };
     // Without cgroups, the processes of containers are found through their supervisor.
     if run.containers.len() != 1 || spec.cgroups.is_empty() {
         return Ok(false);
     }
     let plans = dir.plans()?.unwrap_or_default();
-    Ok(matches!(&plans[..], [plan] if !plan.has_pid_namespace() && is_unconfined(&plan.steps)))
+    Ok(
+        matches!(&plans[..], [plan] if !plan.has_pid_namespace() && plan.steps.iter().all(is_unconfined)),
+    )
 }
 
 /// The agent's socket to a supervisor that waits for a request.

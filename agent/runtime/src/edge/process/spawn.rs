@@ -28,7 +28,7 @@ pub(super) fn try_spawn(
     parent: &ParentProcess,
     single_threaded: SingleThreaded,
 ) -> Option<Pid> {
-    if plan.has_pid_namespace() || !is_unconfined(&plan.steps) {
+    if plan.has_pid_namespace() || !plan.steps.iter().all(is_unconfined) {
         return None;
     }
     let spawn = PreparedSpawn::new(plan).ok()?;
@@ -46,19 +46,17 @@ pub(super) fn try_spawn(
     child.ok()?
 }
 
-/// Whether these steps enter no namespace and drop no privilege. [`PreparedSpawn::isolate`] applies
-/// them without allocating.
-pub(super) fn is_unconfined(steps: &[IsolationStep]) -> bool {
-    steps.iter().all(|step| {
-        matches!(
-            step,
-            IsolationStep::Session
-                | IsolationStep::Cgroup { .. }
-                | IsolationStep::Limit { .. }
-                | IsolationStep::Umask { .. }
-                | IsolationStep::Descriptors
-        )
-    })
+/// Whether the step enters no namespace and drops no privilege. [`PreparedSpawn::isolate`] applies
+/// such steps without allocating.
+pub(super) const fn is_unconfined(step: &IsolationStep) -> bool {
+    matches!(
+        step,
+        IsolationStep::Session
+            | IsolationStep::Cgroup { .. }
+            | IsolationStep::Limit { .. }
+            | IsolationStep::Umask { .. }
+            | IsolationStep::Descriptors
+    )
 }
 
 /// What the child needs besides its plan.
