@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
-pub(crate) use self::oom::{oom_cause, oom_kills, peak_memory_bytes};
+pub(crate) use self::oom::{memory_cgroup, oom_cause, oom_kills, peak_memory_bytes};
 use crate::host_problem::HostProblem;
 use crate::{CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, settings};
 

@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind, PipeReader, Read};
 use std::mem;
-use std::path::PathBuf;
 
 use rustix::process::{Pid, kill_process_group};
 
@@ -83,13 +82,14 @@ impl SupervisedContainer {
     /// `run_oom_kills` holds the count at that exit.
     pub(super) fn release_cgroups(&self, run_oom_kills: &mut u64) -> bool {
         let groups = self.plan.cgroups();
-        let oom_kills: u64 = groups.iter().map(|group| cgroup::oom_kills(group)).sum();
+        let memory = cgroup::memory_cgroup(&groups);
+        let oom_kills = memory.map_or(0, cgroup::oom_kills);
         if self.plan.limits.is_some() {
             cgroup::destroy(&groups);
             return oom_kills > 0;
         }
-        let is_limit = |group: &PathBuf| cgroup::oom_cause(group) == Some(OomScope::Limit);
-        mem::replace(run_oom_kills, oom_kills) < oom_kills && groups.iter().any(is_limit)
+        mem::replace(run_oom_kills, oom_kills) < oom_kills
+            && memory.and_then(cgroup::oom_cause) == Some(OomScope::Limit)
     }
 
     /// Sends the container's stop signal.

@@ -172,8 +172,9 @@ fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<Su
 /// Kills all leftover processes and returns the run's exit record.
 fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<RunExit> {
     kill_descendants(groups);
-    let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));
-    let peak_memory_bytes = groups.iter().find_map(|it| cgroup::peak_memory_bytes(it));
+    let memory = cgroup::memory_cgroup(groups);
+    let oom = memory.and_then(cgroup::oom_cause);
+    let peak_memory_bytes = memory.and_then(cgroup::peak_memory_bytes);
     cgroup::destroy(groups);
     // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
     // slightly later than it reaches the command.

@@ -1,7 +1,7 @@
 //! Reads how much memory a cgroup has needed, whether the OOM killer has acted in it, and why.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::edge::kernel::raw;
 use crate::{OomScope, oom_scope};
@@ -9,6 +9,12 @@ use crate::{OomScope, oom_scope};
 /// The size of the batches in which the kernel charges memory. The peak usage of a cgroup that
 /// hit its limit can be this far below the limit.
 const CHARGE_BATCH_PAGES: u64 = 64;
+
+/// Returns the one of these cgroups that has the memory controller.
+pub(crate) fn memory_cgroup(cgroups: &[PathBuf]) -> Option<&Path> {
+    let mut all = cgroups.iter().map(PathBuf::as_path);
+    all.find(|cgroup| cgroup.join("memory.stat").exists())
+}
 
 /// Returns the scope of the memory shortage if the OOM killer killed a process in the cgroup, or
 /// `None` otherwise.

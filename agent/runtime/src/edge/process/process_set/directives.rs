@@ -230,9 +230,12 @@ impl SupervisedRun<'_> {
         if !self.policy.has_instance_streams {
             return Ok(());
         }
-        // The container may run as any user. The run's directory keeps other users out.
-        let message_file = File::create(self.dir.termination_message_file(&plan.name))?;
-        message_file.set_permissions(Permissions::from_mode(0o666))?;
+        // Only an image has this file mounted.
+        if plan.has_image() {
+            // The container may run as any user. The run's directory keeps other users out.
+            let message_file = File::create(self.dir.termination_message_file(&plan.name))?;
+            message_file.set_permissions(Permissions::from_mode(0o666))?;
+        }
         match fs::remove_file(self.dir.attach_marker(&plan.name)) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
             Ok(()) | Err(_) => {}
