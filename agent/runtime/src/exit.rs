@@ -1,5 +1,7 @@
 //! The ways in which a run can end, and the terminal task state that results from each.
 
+use std::num::NonZeroU64;
+
 use manifests::kinds::TaskSpec;
 use manifests::lifecycle::{OOM_KILLED, TaskState};
 use serde::{Deserialize, Serialize};
@@ -35,6 +37,9 @@ pub struct RunExit {
     /// The most memory that the run's cgroup has used, if the kernel records that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak_memory_bytes: Option<i64>,
+    /// How much of the output's end is missing, if the logs could not even take a line that says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_output_bytes: Option<NonZeroU64>,
 }
 
 /// What ended a run.
@@ -167,6 +172,7 @@ impl RunExit {
             started_us,
             finished_us: now_us,
             peak_memory_bytes: None,
+            lost_output_bytes: None,
         }
     }
 
@@ -184,11 +190,28 @@ impl RunExit {
 
     /// Decides the result of a run, for every kind of task. If this agent stopped the run, `killed`
     /// holds the reason.
-    ///
-    /// A program that saves a checkpoint on SIGTERM exits with 0, and so does a script whose program was
-    /// killed for memory. Neither has done its work, so why a run was stopped outranks its exit code.
     #[must_use]
     pub fn terminal_status(
+        &self,
+        killed: Option<StopReason>,
+        tolerated: ToleratedInterruptions,
+    ) -> TerminalStatus {
+        let mut status = self.command_status(killed, tolerated);
+        if let Some(bytes) = self.lost_output_bytes {
+            let note = format!(
+                "the last {bytes} bytes of the output are missing: the agent's disk was full or failed"
+            );
+            status.message = Some(match status.message {
+                Some(message) => format!("{message}; {note}"),
+                None => note,
+            });
+        }
+        status
+    }
+
+    /// A program that saves a checkpoint on SIGTERM exits with 0, and so does a script whose program was
+    /// killed for memory. Neither has done its work, so why a run was stopped outranks its exit code.
+    fn command_status(
         &self,
         killed: Option<StopReason>,
         tolerated: ToleratedInterruptions,

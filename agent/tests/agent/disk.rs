@@ -144,7 +144,7 @@ pub(crate) fn an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts(
     let host = &mut full.host;
     let filler = host.data.path().join("filler");
     host.start();
-    let polite = "trap 'exit 3' TERM; : > ready; while :; do sleep 0.05; done";
+    let polite = "trap 'echo saved; exit 3' TERM; : > ready; while :; do sleep 0.05; done";
     host.cluster.put("t", &shell(polite));
     let ready = host.sandbox("t", 0).join("ready");
     wait::until_true("the command is ready", || ready.exists());
@@ -153,6 +153,8 @@ pub(crate) fn an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts(
     host.cluster.put("t", &json!({"spec": {"killed": true}}));
     let status = host.until_state("t", "Killed");
     assert_eq!(status["exitCode"], 3, "{status}");
+    let message = status["message"].as_str().unwrap();
+    assert!(message.contains("of the output are missing"), "{message}");
     fill(&filler);
     host.cluster.put("late", &shell("true"));
     let status = host.until_state("late", "Dropped");

@@ -8,6 +8,7 @@
 //! itself normally forked by `process/fork_server.rs`.
 
 use std::ffi::OsString;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -199,7 +200,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     let is_forced =
         matches!(cause, ExitCause::Signaled { signal, .. } if signal == Signal::SIGKILL as i32);
     let started_us = process_set.started.as_ref().map(|started| started.at_us);
-    let end = RunExit {
+    let mut end = RunExit {
         stopped: process_set
             .is_interrupted()
             .then_some(StopReason::AgentStopped),
@@ -208,7 +209,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         peak_memory_bytes,
         ..RunExit::new(cause, started_us, clock::now_us())
     };
-    process_set.pump.finish();
+    end.lost_output_bytes = NonZeroU64::new(process_set.pump.finish());
     Ok(end)
 }
 

@@ -125,11 +125,14 @@ impl LogPump {
     }
 
     /// Drains the pipes into the log files. Call it after all processes of the run have exited.
-    pub fn finish(mut self) {
+    /// Returns how many bytes are missing without a marker in the logs.
+    pub fn finish(mut self) -> u64 {
         self.drain();
         for source in &mut self.pipes {
             source.output.report_dropped(clock::now_us());
         }
+        let dropped = self.pipes.iter().flat_map(|source| &source.output.dropped);
+        dropped.map(|dropped| dropped.bytes).sum()
     }
 
     fn drain(&mut self) {

@@ -136,7 +136,7 @@ fn pump_copies_all_output_and_stops_with_the_run() {
     assert!(child.wait().unwrap().success());
     // A process outside the run still holds the pipe: this test, because the `Command` has not been
     // dropped.
-    pump.finish();
+    assert_eq!(pump.finish(), 0);
     let expected: String = (1..=100_000).map(|n| format!("{n}\n")).collect();
     let found = contents(dir.path());
     assert!(found.concat() == expected, "a gap or a repeated line");
