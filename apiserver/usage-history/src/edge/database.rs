@@ -19,6 +19,9 @@ const ACCESSES_PER_EVICTION: usize = 64;
 /// The keys in a page that was filled in ascending order.
 const KEYS_PER_PAGE: usize = 8;
 
+/// The size of such a page with the journal's values.
+const FULL_PAGE_BYTES: u64 = 8 << 10;
+
 const ID_BYTES: usize = size_of::<u32>();
 
 /// An open sled database.
@@ -50,8 +53,22 @@ impl UsageDatabase {
 
     /// Adds a key to an extent. The keys must ascend.
     pub(super) fn append(&self, extent: &mut KeyExtent, key: &[u8], value: &[u8]) -> HistoryResult {
-        self.sled.insert(stored_key(extent.id, key), value)?;
+        let stored = stored_key(extent.id, key);
+        self.sled.insert(&stored, value)?;
+        let pages_before = extent.bytes / FULL_PAGE_BYTES;
         extent.add(key, value);
+        // Otherwise the cache would keep growing for hours, by all that is written.
+        if extent.bytes / FULL_PAGE_BYTES > pages_before {
+            self.force_eviction(&stored)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the cache's shard of this key's page evict its other pages.
+    fn force_eviction(&self, key: &[u8]) -> HistoryResult {
+        for _ in 0..ACCESSES_PER_EVICTION {
+            self.sled.contains_key(key)?;
+        }
         Ok(())
     }
 
@@ -80,9 +97,7 @@ impl UsageDatabase {
         self.sled.range(first..).enumerate().map(|(index, entry)| {
             let (key, value) = entry?;
             if index % KEYS_PER_PAGE == 0 {
-                for _ in 0..ACCESSES_PER_EVICTION {
-                    self.sled.contains_key(&key)?;
-                }
+                self.force_eviction(&key)?;
             }
             Ok((key, value))
         })
