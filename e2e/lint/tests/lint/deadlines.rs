@@ -14,9 +14,10 @@ const CRATES: [&str; 3] = [
 ];
 
 /// A function with one of these deletes an object, ends a task or stops a host.
-const ACTIONS: [&str; 13] = [
+const ACTIONS: [&str; 14] = [
     "txn::delete",
     ".delete(",
+    ".delete_version(",
     ".delete_with(",
     ".delete_collection(",
     "verb: TransactionVerb::Delete",
