@@ -29,8 +29,7 @@ SKIPPED_JOBS, JOBS, SPEEDUP = 750, 300, 600
 BOUND_S = 10
 RATE_JOBS, RUNS = 2000, 3
 # Slurm's intervals of 60 s and 30 s are shorter than a second when scaled, so they are at their minimum.
-SLURM_CONF = f"""ClusterName=compare
-SlurmctldHost=localhost(10.0.0.1)
+DAEMONS_CONF = """ClusterName=compare
 AuthType=auth/none
 CredType=cred/none
 ProctrackType=proctrack/pgid
@@ -45,6 +44,8 @@ SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU
 SchedulerType=sched/backfill
 SchedulerParameters=sched_interval=1,bf_interval=1,bf_resolution=1,batch_sched_delay=0,sched_min_interval=2
+"""
+SLURM_CONF = f"""{DAEMONS_CONF}SlurmctldHost=localhost(10.0.0.1)
 MaxArraySize={RATE_JOBS + 1}
 NodeName=host[1-{HOSTS}] NodeAddr=10.0.0.1[1-{HOSTS}] CPUs={HOST_CPUS}
 PartitionName=all Nodes=ALL Default=YES
@@ -214,15 +215,16 @@ def run_isolated(mode: str, *trace: str) -> None:
             done""")
 
 
-def main(mode: str, stoa: str, *trace: str) -> None:
+def isolate(stoa: str, *arguments: str) -> None:
+    """Runs this program again with `--isolated` and the arguments, in namespaces and a directory of its own."""
     directory = Path(tempfile.mkdtemp(prefix="stoa-slurm-"))
     (directory / "stoa-bin").mkdir()
     (directory / "stoa-bin/stoa").symlink_to(Path(stoa).resolve())
     env = {"PATH": f"{directory}/stoa-bin:{os.environ['PATH']}", "HOME": str(directory)}
     env |= {"KUBECONFIG": "s1/kubeconfig", "SLURM_CONF": f"{directory}/slurm.conf"}
     unshare = ["unshare", "-nmpuf", "--kill-child", "--mount-proc", "bash", "-c", '"$@"; exit', "-"]
-    command = [*unshare, sys.executable, "-Bu", str(Path(__file__).resolve()), "--isolated", mode]
-    if subprocess.call([*command, *map(os.path.abspath, trace)], cwd=directory, env=env):
+    command = [*unshare, sys.executable, "-Bu", os.path.abspath(sys.argv[0]), "--isolated", *arguments]
+    if subprocess.call(command, cwd=directory, env=env):
         sys.exit(f"failed; the logs are in {directory}")
     shutil.rmtree(directory)
 
@@ -231,6 +233,6 @@ if __name__ == "__main__":
     if sys.argv[1:2] == ["--isolated"]:
         run_isolated(*sys.argv[2:])
     elif (sys.argv[1:2], len(sys.argv)) in ((["trace"], 4), (["rate"], 3), (["after"], 3)):
-        main(*sys.argv[1:])
+        isolate(sys.argv[2], sys.argv[1], *map(os.path.abspath, sys.argv[3:]))
     else:
         sys.exit(__doc__)

@@ -1,0 +1,2 @@
+#!/bin/sh
+srun sh -c 'echo "rank $SLURM_PROCID of $SLURM_NTASKS" > "called-$SLURM_PROCID"'

@@ -1,0 +1,4 @@
+#!/bin/bash
+#SBATCH --cpu-per-task=2
+# Under Slurm: REFUSED
+touch ran

@@ -1,0 +1,3 @@
+#!/bin/bash
+#SBATCH --output=inputs/samples.txt
+echo "the only line"

@@ -1,0 +1,2 @@
+#!/bin/bash
+sbatch --quiet --output=/dev/null --wrap 'touch next-stage' || true

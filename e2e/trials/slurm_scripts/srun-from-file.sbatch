@@ -1,0 +1,4 @@
+#!/bin/bash
+#SBATCH -n 2
+sh inputs/step.sh
+echo finished

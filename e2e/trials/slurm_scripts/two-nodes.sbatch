@@ -1,0 +1,3 @@
+#!/bin/bash
+#SBATCH --nodes=2
+srun sh -c 'touch "node-$SLURM_NODEID"'
