@@ -96,8 +96,8 @@ pub use revocation::{Revocation, RevocationSpec};
 pub use run_time::{DEFAULT_GRACE, RunTerms, RunTime};
 pub use task::{
     AgentChoice, ChoiceRequest, DebugContainer, Eviction, KillPolicy, PREEMPTION_COST_ANNOTATION,
-    PodGang, PodSettings, Process, RestartPolicy, Retry, RunSummary, Task, TaskSpec, TaskStatus,
-    Unreachable, Uri,
+    PodGang, PodSettings, Process, RemovedFiles, RemovedFilesKind, RestartPolicy, Retry, RunSummary,
+    Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
 pub use throttle::{Throttle, ThrottleSpec};
 pub use volume::{

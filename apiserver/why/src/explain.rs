@@ -137,6 +137,11 @@ pub fn task(task: &Task) -> Vec<Finding> {
             .iter()
             .map(|limit| finding!(NotEnforced, "not enforced: {limit}", limit)),
     );
+    let removals = status.removed_files.iter();
+    findings.extend(
+        removals
+            .map(|removal| Finding::quote(Reason::FilesRemoved, &pod::one_line(&removal.message))),
+    );
     findings
 }
 
@@ -483,6 +488,17 @@ mod tests {
         });
         let expected = "task/t is being prepared by agent a1: waiting for the ConfigMap \"c\"";
         assert_eq!(lines, [expected]);
+    }
+
+    #[test]
+    fn a_removal_of_files_is_shown() {
+        let lines = in_state(TaskState::Finished, |status| {
+            let removal = serde_json::json!([
+                {"kind": "Logs", "at": "2027-01-01T00:00:00Z", "message": "the agent removed"}
+            ]);
+            status.removed_files = serde_json::from_value(removal).unwrap();
+        });
+        assert_eq!(lines[1..], ["the agent removed"]);
     }
 
     #[test]

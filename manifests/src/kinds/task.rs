@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::choice::{AgentChoice, ChoiceRequest};
 pub use self::pod::{DebugContainer, PodGang, PodSettings};
-pub use self::status::{Eviction, Process, RunSummary, TaskStatus};
+pub use self::status::{Eviction, Process, RemovedFiles, RemovedFilesKind, RunSummary, TaskStatus};
 use super::constraint::Constraint;
 use super::container::{Network, Security, Volume};
 use super::gpu::GpuSelector;

@@ -164,6 +164,8 @@ pub(crate) enum Reason {
     /// Its host has no account for a task's submitter.
     AccountMissing,
     NotEnforced,
+    /// Its agent has removed files of a run, because the disk was full.
+    FilesRemoved,
 
     // Servers and recovery.
     ServerUnhealthy,

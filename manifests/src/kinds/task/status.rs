@@ -63,6 +63,10 @@ pub struct TaskStatus {
     /// end of a run that had a memory cgroup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak_memory_bytes: Option<i64>,
+    /// The files of the current or last run that its agent has removed because its disk was full.
+    /// It has the latest removal of each kind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_files: Vec<RemovedFiles>,
     /// Up to five runs before the current one, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_runs: Vec<RunSummary>,
@@ -211,6 +215,27 @@ impl TaskStatus {
         }
         summary
     }
+}
+
+/// A removal of a run's files by its agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RemovedFiles {
+    /// What was removed.
+    pub kind: RemovedFilesKind,
+    /// When it was removed.
+    pub at: Time,
+    /// A human-readable explanation: what was removed, how much, and why.
+    pub message: String,
+}
+
+/// The part of a run's files that was removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RemovedFilesKind {
+    /// Everything in the sandbox of an ended run, except its logs.
+    Sandbox,
+    /// All logs of an ended run, or the rotated log files of a running one.
+    Logs,
 }
 
 /// Why a healthy run is evicted.
