@@ -1,17 +1,18 @@
 //! Node-pressure handling: which runs to freeze, thaw or evict when the host is short of CPU,
-//! memory, disk or process ids.
+//! memory or process ids. `disk.rs` has the rules for the disk, where ended runs count too.
 //!
 //! Only runs that use more than they requested are affected (`victim.rs`). The agent acts on one run
 //! at a time, so that each action has time to take effect.
 //!
 //! The kernel already shares CPU in proportion to requests. Under CPU pressure, a run is therefore
 //! frozen only for a busy run of higher priority, and no run is evicted. Freezing a run ends its
-//! paging, but it keeps its memory, so it is evicted if the pressure lasts. Freezing frees no files,
-//! and does not help if memory or process ids are nearly used up.
+//! paging, but it keeps its memory, so it is evicted if the pressure lasts. Freezing does not
+//! help if memory or process ids are nearly used up.
 //!
 //! Runs on revocable CPUs go first, even within their memory request. They wait for CPU by design,
 //! and are evicted for CPU pressure only when the other runs use what they have requested.
 
+pub(crate) mod disk;
 mod exhaustion;
 mod leftover;
 mod messages;
@@ -21,7 +22,6 @@ mod victim;
 use std::collections::{BTreeMap, BTreeSet};
 
 use runtime::RunId;
-use runtime::disk_space::DiskShortage;
 
 pub(crate) use self::exhaustion::{CapacityUsage, UsageAndTotal};
 use self::leftover::LeftoverMemory;
@@ -37,30 +37,18 @@ pub(crate) enum PressureResource {
     Memory,
     /// Processes and threads.
     Pids,
-    /// Bytes on disk.
-    Disk,
-    /// Files and directories.
-    Inodes,
     /// Millicores.
     Cpu,
 }
 
 impl PressureResource {
     /// All resources, the most urgent first.
-    const ALL: [Self; 5] = [
-        Self::Memory,
-        Self::Pids,
-        Self::Disk,
-        Self::Inodes,
-        Self::Cpu,
-    ];
+    const ALL: [Self; 3] = [Self::Memory, Self::Pids, Self::Cpu];
 
     /// Usage this far above the request is tolerated, since requests are estimates.
     const fn tolerance(self) -> u64 {
         match self {
             Self::Memory => 16 << 20,
-            Self::Disk => 64 << 20,
-            Self::Inodes => 500,
             Self::Pids => 64,
             Self::Cpu => 100,
         }
@@ -74,8 +62,6 @@ pub(crate) struct PressureReadings {
     pub(crate) cpu: u32,
     /// Percentage of the last ten seconds in which all processes waited for memory.
     pub(crate) memory: u32,
-    /// What the disk has less of than its threshold.
-    pub(crate) disk: Option<DiskShortage>,
     pub(crate) host: CapacityUsage,
     /// The usage of all runs, and what is allocatable.
     pub(crate) runs: CapacityUsage,
@@ -94,8 +80,6 @@ impl PressureReadings {
         match resource {
             PressureResource::Memory => self.memory >= if was_short { 5 } else { 20 },
             PressureResource::Pids => false,
-            PressureResource::Disk => matches!(self.disk, Some(DiskShortage::Space)),
-            PressureResource::Inodes => matches!(self.disk, Some(DiskShortage::Inodes)),
             PressureResource::Cpu => self.cpu >= if was_short { 50 } else { 90 },
         }
     }
@@ -117,14 +101,12 @@ pub(crate) struct RunPressureUsage {
     /// Executors are never frozen or evicted.
     pub(crate) is_executor: bool,
     pub(crate) memory: UsageAndRequest,
-    pub(crate) disk: UsageAndRequest,
     pub(crate) cpu: UsageAndRequest,
     /// The part of its memory that is in a tmpfs or in shared memory.
     pub(crate) shared_bytes: u64,
     /// The part of its memory that the kernel uses.
     pub(crate) kernel_bytes: u64,
     pub(crate) pids: u64,
-    pub(crate) inodes: u64,
 }
 
 impl RunPressureUsage {
@@ -135,11 +117,6 @@ impl RunPressureUsage {
                 used: self.pids,
                 requested: 0,
             },
-            PressureResource::Inodes => UsageAndRequest {
-                used: self.inodes,
-                requested: 0,
-            },
-            PressureResource::Disk => self.disk,
             PressureResource::Cpu => self.cpu,
         }
     }
@@ -201,8 +178,7 @@ pub(crate) struct PressureManager {
     victims: BTreeMap<RunId, PressureVictimState>,
 }
 
-/// How long pressure must last before the agent acts. Short spikes pass by themselves, or are
-/// relieved by deleting unused files.
+/// How long pressure must last before the agent acts. Short spikes pass by themselves.
 const GRACE_MS: u64 = 15_000;
 
 /// Minimum time between actions, because PSI values are ten-second averages.
@@ -350,12 +326,8 @@ impl PressureManager {
             }
             PressureResource::Cpu => self.freeze_for_cpu(runs, now_ms),
             PressureResource::Memory => self.relieve_memory(runs, now_ms),
-            PressureResource::Disk | PressureResource::Inodes | PressureResource::Pids => {
-                let run = *offenders(resource, runs.iter()).first()?;
-                // Its files are removed some time after it has ended.
-                self.pressured_since.insert(resource, now_ms);
-                Some(self.evict(resource, run, PressureAction::EvictNow))
-            }
+            // Process ids are either exhausted or enough.
+            PressureResource::Pids => None,
         }
     }
 
@@ -434,18 +406,6 @@ impl PressureManager {
             messages::evicted(resource, run.usage(resource)),
         )
     }
-}
-
-/// Returns the run that is furthest above its request, with the message for its eviction.
-pub(crate) fn first_victim(
-    resource: PressureResource,
-    runs: &[RunPressureUsage],
-) -> Option<(RunId, String)> {
-    let run = *offenders(resource, runs.iter()).first()?;
-    Some((
-        run.id.clone(),
-        messages::evicted(resource, run.usage(resource)),
-    ))
 }
 
 /// Parses `avg10` from a `/proc/pressure` file. `line` is `some` or `full`.

@@ -18,6 +18,24 @@ pub struct FilesystemStats {
     pub free_inodes: u64,
 }
 
+impl FilesystemStats {
+    /// Returns the bytes or the inodes that the file system has.
+    pub const fn total(self, of: DiskShortage) -> u64 {
+        match of {
+            DiskShortage::Space => self.bytes,
+            DiskShortage::Inodes => self.inodes,
+        }
+    }
+
+    /// Returns the bytes or the inodes that are available.
+    pub const fn free(self, of: DiskShortage) -> u64 {
+        match of {
+            DiskShortage::Space => self.free_bytes,
+            DiskShortage::Inodes => self.free_inodes,
+        }
+    }
+}
+
 /// The disk space and inodes to keep free. The effective threshold is a tenth of the file system,
 /// capped at these values. A fixed amount alone would be too high for a small disk, and a tenth
 /// alone would waste a large disk.
@@ -39,11 +57,12 @@ impl DiskThreshold {
         }
     }
 
-    fn capped_for(self, stats: FilesystemStats) -> Self {
-        Self {
-            bytes: self.bytes.min(stats.bytes / 10),
-            inodes: self.inodes.min(stats.inodes / 10),
-        }
+    fn amount(self, stats: FilesystemStats, of: DiskShortage) -> u64 {
+        let cap = match of {
+            DiskShortage::Space => self.bytes,
+            DiskShortage::Inodes => self.inodes,
+        };
+        cap.min(stats.total(of) / 10)
     }
 }
 
@@ -56,23 +75,21 @@ pub fn imminent_exhaustion(
     intervals: u64,
 ) -> Option<DiskShortage> {
     let short = shortage(now, threshold, false)?;
-    let (before_free, free) = match short {
-        DiskShortage::Space => (before.free_bytes, now.free_bytes),
-        DiskShortage::Inodes => (before.free_inodes, now.free_inodes),
-    };
-    (before_free.saturating_sub(free).saturating_mul(intervals) > free).then_some(short)
+    let free = now.free(short);
+    let used = before.free(short).saturating_sub(free);
+    (used.saturating_mul(intervals) > free).then_some(short)
 }
 
 /// Returns the milliseconds for which no program can bring the disk below its threshold, if it writes
 /// at most 2 GB or creates 100,000 files a second.
 pub fn safe_ms(stats: FilesystemStats, threshold: DiskThreshold) -> u64 {
-    let threshold = threshold.capped_for(stats);
-    let for_bytes = stats.free_bytes.saturating_sub(threshold.bytes) / 2_000_000;
+    let spare = |of| stats.free(of).saturating_sub(threshold.amount(stats, of));
+    let for_bytes = spare(DiskShortage::Space) / 2_000_000;
     if stats.inodes == 0 {
         return for_bytes;
     }
 
-    let for_inodes = stats.free_inodes.saturating_sub(threshold.inodes) / 100;
+    let for_inodes = spare(DiskShortage::Inodes) / 100;
     for_inodes.min(for_bytes)
 }
 
@@ -85,28 +102,29 @@ pub enum DiskShortage {
     Inodes,
 }
 
-/// Returns what the disk is short of, if anything. Disk pressure clears at 1.5 times the threshold,
-/// so that the condition does not flap.
+/// Returns what the disk is short of, if anything.
 pub fn shortage(
     stats: FilesystemStats,
     threshold: DiskThreshold,
     was_short: bool,
 ) -> Option<DiskShortage> {
-    let threshold = threshold.capped_for(stats);
-    let wanted = |threshold: u64| {
+    let wanted = |of| {
         if was_short {
-            threshold + threshold / 2
+            free_wanted(stats, threshold, of)
         } else {
-            threshold
+            threshold.amount(stats, of)
         }
     };
-    if stats.free_bytes < wanted(threshold.bytes) {
-        Some(DiskShortage::Space)
-    } else if stats.free_inodes < wanted(threshold.inodes) {
-        Some(DiskShortage::Inodes)
-    } else {
-        None
-    }
+    [DiskShortage::Space, DiskShortage::Inodes]
+        .into_iter()
+        .find(|of| stats.free(*of) < wanted(*of))
+}
+
+/// Returns the bytes or the inodes that must be free for a shortage to end. Disk pressure clears at
+/// 1.5 times the threshold, so that the condition does not flap.
+pub fn free_wanted(stats: FilesystemStats, threshold: DiskThreshold, of: DiskShortage) -> u64 {
+    let threshold = threshold.amount(stats, of);
+    threshold + threshold / 2
 }
 
 /// Builds the Agent's `DiskPressure` condition.
@@ -117,7 +135,6 @@ pub fn condition(
     path: &str,
     now: Timestamp,
 ) -> Condition {
-    let threshold = threshold.capped_for(stats);
     let (status, reason, message) = match shortage {
         None => (
             "False",
@@ -132,7 +149,7 @@ pub fn condition(
                 percent_used(stats.bytes, stats.free_bytes),
                 format_bytes(stats.free_bytes),
                 format_bytes(stats.bytes),
-                format_bytes(threshold.bytes + threshold.bytes / 2),
+                format_bytes(free_wanted(stats, threshold, DiskShortage::Space)),
             ),
         ),
         Some(DiskShortage::Inodes) => (
@@ -143,7 +160,7 @@ pub fn condition(
                  tasks once {} are",
                 stats.free_inodes,
                 stats.inodes,
-                threshold.inodes + threshold.inodes / 2,
+                free_wanted(stats, threshold, DiskShortage::Inodes),
             ),
         ),
     };

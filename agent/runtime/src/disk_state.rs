@@ -27,8 +27,6 @@ pub struct RunDiskState {
     pub started: Option<Started>,
     /// Set if the run has ended.
     pub end: Option<RunExit>,
-    /// The time since the run ended, in milliseconds.
-    pub ended_for_ms: u64,
     /// The kill that was in progress.
     pub kill: Option<Kill>,
     /// Whether the servers have the terminal status.

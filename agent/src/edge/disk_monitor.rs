@@ -1,5 +1,5 @@
-//! Monitors the agent's free disk space. When space is low, deletes expendable files and sets the
-//! Agent's `DiskPressure` condition, so that no new tasks are placed on this agent.
+//! Monitors the agent's free disk space. When space is low, sets the Agent's `DiskPressure`
+//! condition, so that no new tasks are placed on this agent. The pressure monitor frees the space.
 
 pub(crate) mod disk_offer;
 
@@ -14,13 +14,12 @@ use runtime::disk_space::{
 };
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::deleted_pods;
-use runtime::edge::files::disk_space::{measure, reclaim};
-use tokio::sync::{mpsc, watch};
+use runtime::edge::files::disk_space::measure;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::edge::pressure::report_conditions;
-use crate::task::Event;
 
 /// Interval between measurements of the free disk space. A measurement takes about a microsecond,
 /// and a fast task can write a gigabyte in one interval.
@@ -38,11 +37,10 @@ pub(crate) struct DiskMonitor {
     pub(crate) detected: Option<Milli>,
     /// How long the output of deleted Pods is kept.
     pub(crate) retention: Duration,
-    pub(crate) events: mpsc::Sender<Event>,
 }
 
 impl DiskMonitor {
-    /// Runs forever: reclaims disk space and updates the `DiskPressure` condition.
+    /// Runs forever: collects the output of deleted Pods, and updates the `DiskPressure` condition.
     pub(crate) async fn run(self, client: kube::Client, agent: String) {
         let (sender, receiver) = watch::channel(None);
         tokio::select! {
@@ -54,26 +52,15 @@ impl DiskMonitor {
     }
 
     async fn watch(&self, sender: &watch::Sender<Option<Condition>>) {
-        let mut low_checks = 0_u32;
+        let mut was_short = false;
         loop {
             match measure(self.data_dir.root()) {
                 Ok(usage) => {
-                    let disk_shortage = shortage(usage, self.min_free, low_checks > 0);
+                    let disk_shortage = shortage(usage, self.min_free, was_short);
                     self.update_condition(disk_shortage, usage, sender);
-                    low_checks = disk_shortage.map_or(0, |_| low_checks.saturating_add(1));
+                    was_short = disk_shortage.is_some();
                 }
                 Err(error) => warn!(%error, "cannot measure the agent's free disk space"),
-            }
-            // The task manager first removes the files of deleted tasks. Other files are only
-            // deleted if that was not enough.
-            if low_checks > 0 && self.events.send(Event::DiskPressure).await.is_err() {
-                return;
-            }
-            if low_checks > 0 {
-                self.collect_output(Duration::ZERO).await;
-            }
-            if low_checks > 1 {
-                self.reclaim_space().await;
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -105,31 +92,13 @@ impl DiskMonitor {
 
     async fn collect_periodically(&self) {
         loop {
-            self.collect_output(self.retention).await;
+            let data_dir = Arc::clone(&self.data_dir);
+            let retention = self.retention;
+            let collected = spawn_blocking(move || deleted_pods::collect(&data_dir, retention));
+            if let Err(error) = collected.await {
+                warn!(%error, "removing the output of deleted Pods failed");
+            }
             tokio::time::sleep(COLLECT_INTERVAL).await;
-        }
-    }
-
-    async fn collect_output(&self, retention: Duration) {
-        let data_dir = Arc::clone(&self.data_dir);
-        if let Err(error) =
-            spawn_blocking(move || deleted_pods::collect(&data_dir, retention)).await
-        {
-            warn!(%error, "removing the output of deleted Pods failed");
-        }
-    }
-
-    async fn reclaim_space(&self) {
-        let data_dir = Arc::clone(&self.data_dir);
-        let min_free = self.min_free;
-        let reclaimed = spawn_blocking(move || {
-            let has_space = |now| shortage(now, min_free, true).is_none();
-            reclaim(&data_dir, || {
-                measure(data_dir.root()).map_or(true, has_space)
-            });
-        });
-        if let Err(error) = reclaimed.await {
-            warn!(%error, "reclaiming disk space failed");
         }
     }
 }

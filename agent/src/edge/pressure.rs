@@ -1,6 +1,9 @@
 //! Monitors the host's resource pressure, reports it as conditions, and freezes or evicts runs that
-//! use more than they requested. It also enforces disk limits. `crate::pressure` selects the runs.
+//! use more than they requested. It also enforces disk limits, and removes files from a full disk.
+//! `crate::pressure` selects the runs.
 
+mod disk_meter;
+mod disk_relief;
 mod evictor;
 mod files;
 mod idle_cpus;
@@ -13,20 +16,21 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use manifests::condition::Condition;
-use runtime::disk_space::{DiskThreshold, shortage};
-use runtime::edge::files::disk_space::measure;
+use runtime::disk_space::DiskThreshold;
 use runtime::edge::kernel::clock;
 use runtime::edge::process::cgroup::allocatable::{AllocatableLimits, host_pids_max};
 use runtime::edge::process::usage::field;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
+use self::disk_relief::DiskReliever;
 pub(crate) use self::evictor::RunEvictor;
 pub(crate) use self::files::{DeletedFileHolders, run_files};
 pub(crate) use self::report::report_conditions;
 use self::usage::RunUsageMeter;
 pub(crate) use self::usage::charged_disk_usage;
+use crate::edge::sync::inventory::RunListQuery;
 use crate::pressure::{
     CapacityUsage, NamespacePidLimit, PressureManager, PressureReadings, PressureResource,
     UsageAndTotal, memory_condition, parse_psi_avg10, pid_condition,
@@ -50,19 +54,25 @@ pub(crate) struct PressureMonitor {
 
 impl PressureMonitor {
     /// Monitors, reports and relieves pressure forever.
-    pub(crate) async fn run(self, client: kube::Client, agent: String) {
+    pub(crate) async fn run(
+        self,
+        client: kube::Client,
+        agent: String,
+        run_queries: mpsc::Sender<RunListQuery>,
+    ) {
         let memory = watch::Sender::new(None);
         let pids = watch::Sender::new(None);
         let cgroups = self.limits.cgroups();
         let limit = NamespacePidLimit::new(self.limits.pids_max);
         let evictor = self.evictor.clone();
         let window = self.oversubscription_window;
+        let disk = DiskReliever::new(evictor.clone(), run_queries, self.min_free);
         tokio::select! {
             () = idle_cpus::run(&evictor, window, &client, &agent) => {}
             () = report_conditions(&client, &agent, memory.subscribe()) => {}
             () = report_conditions(&client, &agent, pids.subscribe()) => {}
             () = evictor.enforce_disk_limits() => {}
-            () = evictor.prevent_full_disk(self.min_free) => {}
+            () = Box::pin(disk.run()) => {}
             () = evictor.enforce_pid_limit(&cgroups, limit) => {}
             () = self.monitor(&memory, &pids) => {}
         }
@@ -71,13 +81,11 @@ impl PressureMonitor {
     async fn monitor(mut self, memory: &ConditionSender, pids: &ConditionSender) {
         let mut manager = PressureManager::default();
         let mut meter = RunUsageMeter::default();
-        let mut has_disk = true;
         loop {
             if let Err(error) = self.limits.enforce() {
                 debug!(%error, "cannot limit all tasks together yet");
             }
-            let readings = self.read_pressure(has_disk);
-            has_disk = readings.disk.is_none();
+            let readings = self.read_pressure();
             let is_needed = manager.observe(readings, clock::now_ms());
             let now = Timestamp::now();
             publish(
@@ -110,12 +118,11 @@ impl PressureMonitor {
         }
     }
 
-    fn read_pressure(&mut self, had_disk: bool) -> PressureReadings {
+    fn read_pressure(&mut self) -> PressureReadings {
         let avg10 = |resource: &str, line: &str| {
             let text = fs::read_to_string(format!("/proc/pressure/{resource}")).unwrap_or_default();
             parse_psi_avg10(&text, line).unwrap_or(0)
         };
-        let metrics = measure(self.evictor.data_dir.root());
         let used = self.limits.usage();
         PressureReadings {
             host: host_usage().unwrap_or_default(),
@@ -134,9 +141,6 @@ impl PressureMonitor {
             had_oom: self.limits.take_oom(),
             cpu: avg10("cpu", "some"),
             memory: avg10("memory", "full"),
-            disk: metrics
-                .ok()
-                .and_then(|metrics| shortage(metrics, self.min_free, !had_disk)),
         }
     }
 }

@@ -60,7 +60,7 @@ use super::volume::known_volumes;
 use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
 use crate::options::Options;
-use crate::task::{Event, RunState, StatusReport, TaskManager, TaskManagerSettings};
+use crate::task::{Event, RunNote, RunState, StatusReport, TaskManager, TaskManagerSettings};
 
 /// An initialized agent that is ready to run.
 #[derive(Debug)]
@@ -270,7 +270,10 @@ impl Service {
         info!(runs = found.len(), "recovered the runs on disk");
         for run in found {
             let effects = core.adopt(&run.id, run.spec, run.disk_state, clock::now_ms());
-            for note in lifecycle::status_notes(&self.data_dir.run(&run.id)).unwrap_or_default() {
+            let dir = self.data_dir.run(&run.id);
+            let notes = lifecycle::status_notes(&dir).unwrap_or_default();
+            let removals = dir.removals().unwrap_or_default().into_iter();
+            for note in removals.map(RunNote::FilesRemoved).chain(notes) {
                 core.handle(Event::Note(run.id.clone(), note), clock::now_ms());
             }
             effects
@@ -299,13 +302,12 @@ impl Service {
         Ok(core)
     }
 
-    fn disk_monitor(&self, events: &mpsc::Sender<Event>) -> DiskMonitor {
+    fn disk_monitor(&self) -> DiskMonitor {
         DiskMonitor {
             detected: setup::detects_disk(&self.options).then(|| self.resources.get(DISK)),
             data_dir: self.data_dir.clone(),
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             retention: std::time::Duration::from_millis(self.options.retention_ms),
-            events: events.clone(),
         }
     }
 
@@ -355,8 +357,8 @@ impl Service {
         let tails = LogTailUploader::new(self.data_dir.clone(), agent.clone());
         let routing = self.service_network_config(&preparer, &servers, &agent);
         let router = self.api_router(&preparer, &servers, run_queries.clone());
-        let inventory = self.inventory(&agent, run_queries);
-        let disk_monitor = self.disk_monitor(&events);
+        let inventory = self.inventory(&agent, run_queries.clone());
+        let disk_monitor = self.disk_monitor();
         let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
         let executors =
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
@@ -399,7 +401,7 @@ impl Service {
         let dial = move || dialer.clone().run(dialled.clone());
         tasks.spawn(self.instance.clone().while_holder(dial));
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
-        tasks.spawn(pressure.run(client.clone(), agent.name.clone()));
+        tasks.spawn(pressure.run(client.clone(), agent.name.clone(), run_queries));
         let api = direct.clone();
         let uploader = inventory.clone();
         let routes = preparer.services.exchange.clone();

@@ -31,7 +31,7 @@ impl PressureReadings {
         [self.host, self.runs].iter().any(|all| match resource {
             PressureResource::Memory => all.memory.is_exhausted(FREE_BYTES_MIN),
             PressureResource::Pids => all.pids.is_exhausted(u64::MAX),
-            PressureResource::Disk | PressureResource::Inodes | PressureResource::Cpu => false,
+            PressureResource::Cpu => false,
         })
     }
 

@@ -13,8 +13,6 @@ pub(super) fn frozen(resource: PressureResource, usage: UsageAndRequest) -> Stri
     let what = match resource {
         PressureResource::Memory => "memory",
         PressureResource::Pids => "process ids",
-        PressureResource::Disk => "disk space",
-        PressureResource::Inodes => "inodes",
         PressureResource::Cpu => "CPU",
     };
     let account = describe_usage(resource, usage);
@@ -27,8 +25,6 @@ pub(super) fn evicted(resource: PressureResource, usage: UsageAndRequest) -> Str
     let what = match resource {
         PressureResource::Memory => "memory",
         PressureResource::Pids => "pids",
-        PressureResource::Disk => "ephemeral-storage",
-        PressureResource::Inodes => "inodes",
         PressureResource::Cpu => "cpu",
     };
     let account = describe_usage(resource, usage);
@@ -116,8 +112,8 @@ fn describe_usage(
     UsageAndRequest { used, requested }: UsageAndRequest,
 ) -> String {
     let text = |amount: u64| match resource {
-        PressureResource::Memory | PressureResource::Disk => disk_space::format_bytes(amount),
-        PressureResource::Pids | PressureResource::Inodes => amount.to_string(),
+        PressureResource::Memory => disk_space::format_bytes(amount),
+        PressureResource::Pids => amount.to_string(),
         PressureResource::Cpu => {
             let amount = i64::try_from(amount).ok().and_then(Milli::new);
             format!("{} cpus", amount.unwrap_or(Milli::MAX))

@@ -89,12 +89,10 @@ mod tests {
             },
             is_executor: false,
             memory: UsageAndRequest::default(),
-            disk: UsageAndRequest::default(),
             cpu: UsageAndRequest::default(),
             shared_bytes: 0,
             kernel_bytes: 0,
             pids,
-            inodes: 0,
         };
         for (runs, wanted) in [
             (&[("a", 1), ("b", 30), ("b", 40)][..], &[40][..]),

@@ -7,7 +7,6 @@ const MIB: u64 = 1 << 20;
 const NO_PRESSURE: PressureReadings = PressureReadings {
     cpu: 0,
     memory: 0,
-    disk: None,
     host: used(0, 0),
     runs: used(0, 0),
     shared_bytes: 0,
@@ -49,7 +48,6 @@ pub(crate) fn run(name: &str, priority: i32, memory_mib: u64, cpu: u64) -> RunPr
         id: id(name),
         priority,
         scope: PriorityScope::default(),
-        inodes: 0,
         is_executor: false,
         memory: UsageAndRequest {
             used: memory_mib * MIB,
@@ -58,7 +56,6 @@ pub(crate) fn run(name: &str, priority: i32, memory_mib: u64, cpu: u64) -> RunPr
         shared_bytes: 0,
         kernel_bytes: 0,
         pids: 40,
-        disk: UsageAndRequest::default(),
         cpu: UsageAndRequest {
             used: cpu,
             requested: 500,
@@ -245,30 +242,6 @@ fn brief_pressure_causes_no_action() {
         assert!(
             actions_during(&mut relief, NO_PRESSURE, &runs, [start + 15, start + 20]).is_empty()
         );
-    }
-}
-
-#[test]
-fn a_full_disk_evicts_whoever_uses_most_of_what_is_short() {
-    let files = |name, mib, inodes| RunPressureUsage {
-        disk: UsageAndRequest {
-            used: mib * MIB,
-            requested: 0,
-        },
-        inodes,
-        ..run(name, 0, 0, 0)
-    };
-    let runs = [files("large", 900, 1), files("many", 1, 9_000)];
-    for (shortage, wanted) in [
-        (DiskShortage::Space, "15 kill large"),
-        (DiskShortage::Inodes, "15 kill many"),
-    ] {
-        let full = PressureReadings {
-            disk: Some(shortage),
-            ..NO_PRESSURE
-        };
-        let actions = actions_during(&mut PressureManager::default(), full, &runs, [0, 30]);
-        assert_eq!(actions, [wanted]);
     }
 }
 

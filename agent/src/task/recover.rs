@@ -14,7 +14,6 @@ pub fn recover(disk_state: RunDiskState, now_ms: u64) -> (RunState, Vec<RunActio
         claimed,
         started,
         end,
-        ended_for_ms: _,
         kill,
         reported,
     } = disk_state;

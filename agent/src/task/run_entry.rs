@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::{RestartPolicy, TaskStatus};
+use manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::restore::PodOrigin;
 use runtime::exit::ToleratedInterruptions;
 use runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::containers_report::ContainersReport;
 use super::observed::ObservedTask;
@@ -28,15 +28,34 @@ pub struct StatusReport {
     pub version: u64,
     /// The merge patch of `status`.
     pub status: Value,
-    /// The status that the patch encodes.
-    pub(super) observed: ObservedStatus,
+    /// What the patch encodes.
+    pub(super) content: ReportContent,
+}
+
+/// The subject of a report.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum ReportContent {
+    /// The run's state, with its details.
+    Status(Box<ObservedStatus>),
+    /// The files that were removed, which may be long after the run's end. The task stays in this
+    /// state.
+    RemovedFiles(TaskState, Vec<RemovedFiles>),
 }
 
 impl StatusReport {
-    /// Returns the reported state.
+    /// Returns the task's state after the report.
     #[must_use]
-    pub const fn state(&self) -> TaskState {
-        self.observed.state()
+    pub fn state(&self) -> TaskState {
+        match &self.content {
+            ReportContent::Status(observed) => observed.state(),
+            ReportContent::RemovedFiles(state, _) => *state,
+        }
+    }
+
+    /// Whether this is the report of the run's terminal status.
+    #[must_use]
+    pub fn announces_end(&self) -> bool {
+        matches!(self.content, ReportContent::Status(_)) && self.state().is_terminal()
     }
 }
 
@@ -92,9 +111,6 @@ pub(super) struct RunEntry {
     pub(super) is_deleted_pod: bool,
     /// The time from which the run's files may be deleted by garbage collection, in milliseconds.
     pub(super) gc_at_ms: Option<u64>,
-    /// After the run has ended, its files are kept until this time even under disk pressure. In
-    /// milliseconds.
-    pub(super) keep_until_ms: u64,
     /// The grace period, from the latest version of the task.
     pub(super) grace_ms: u64,
     /// Whether the run is queued to be checked for a status report.
@@ -149,7 +165,6 @@ impl RunEntry {
             is_abandoned: false,
             is_deleted_pod: false,
             gc_at_ms: None,
-            keep_until_ms: 0,
             is_dirty: false,
             is_foreign: false,
             stored: None,
@@ -224,17 +239,24 @@ impl RunEntry {
     }
 
     /// Records that the servers stored a report, which gave the task this resourceVersion.
-    pub(super) fn on_stored(&mut self, version: u64, observed: ObservedStatus) {
+    pub(super) fn on_stored(&mut self, version: u64, content: ReportContent) {
         (self.backoff, self.failures) = (None, 0);
         // The watch may already have shown a later version.
         if let Some(stored) = &mut self.stored
             && stored.version <= version
         {
             stored.version = version;
-            stored.status.state = observed.state();
-            stored.status.conditions = observed.conditions(&stored.status.conditions);
+            match &content {
+                ReportContent::Status(observed) => {
+                    stored.status.state = observed.state();
+                    stored.status.conditions = observed.conditions(&stored.status.conditions);
+                }
+                ReportContent::RemovedFiles(_, all) => stored.status.removed_files.clone_from(all),
+            }
         }
-        self.reported = Some(observed);
+        if let ReportContent::Status(observed) = content {
+            self.reported = Some(*observed);
+        }
     }
 
     /// Records a failed report of `state`, and backs off exponentially.
@@ -273,12 +295,49 @@ impl RunEntry {
         self.stored.as_ref().map(|stored| stored.status.state)
     }
 
-    /// Returns the report that is due, if any. A state change is reported at once. Other changes
-    /// are reported after [`DETAIL_DEBOUNCE_MS`], with the values at that time.
+    /// Returns the report that is due, if any.
     pub(super) fn next_report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
         if self.is_abandoned {
             return ReportDue::Nothing;
         }
+        match self.status_report(id, agent, now_ms) {
+            ReportDue::Nothing => self.removal_report(id, now_ms),
+            due @ (ReportDue::Later(_) | ReportDue::Now(_)) => due,
+        }
+    }
+
+    fn removal_report(&self, id: &RunId, now_ms: u64) -> ReportDue {
+        let Some(stored) = &self.stored else {
+            return ReportDue::Nothing;
+        };
+        let removed = &self.notes.removed_files;
+        if removed.is_empty() || *removed == stored.status.removed_files {
+            return ReportDue::Nothing;
+        }
+        if let Some(until_ms) = self.backoff_until_ms(stored.version, stored.status.state, now_ms) {
+            return ReportDue::Later(until_ms);
+        }
+
+        ReportDue::Now(Box::new(StatusReport {
+            id: id.clone(),
+            namespace: self.spec.namespace.clone(),
+            name: self.spec.name.clone(),
+            version: stored.version,
+            status: json!({"removedFiles": removed}),
+            content: ReportContent::RemovedFiles(stored.status.state, removed.clone()),
+        }))
+    }
+
+    /// Returns the end of the backoff, if one holds back a report of `state` for this version.
+    fn backoff_until_ms(&self, version: u64, state: TaskState, now_ms: u64) -> Option<u64> {
+        let backoff = self.backoff?;
+        (version <= backoff.version && backoff.state == state && now_ms < backoff.until_ms)
+            .then_some(backoff.until_ms)
+    }
+
+    /// A state change is reported at once. Other changes are reported after
+    /// [`DETAIL_DEBOUNCE_MS`], with the values at that time.
+    fn status_report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
         let Some(stored) = &self.stored else {
             return ReportDue::Nothing;
         };
@@ -320,12 +379,8 @@ impl RunEntry {
         if now_ms < at_ms && !is_urgent {
             return ReportDue::Later(at_ms);
         }
-        if let Some(backoff) = self.backoff
-            && stored.version <= backoff.version
-            && backoff.state == state
-            && now_ms < backoff.until_ms
-        {
-            return ReportDue::Later(backoff.until_ms);
+        if let Some(until_ms) = self.backoff_until_ms(stored.version, state, now_ms) {
+            return ReportDue::Later(until_ms);
         }
         self.detail_due_ms = None;
         let mut status = observed.patch(agent, &stored.status.conditions);
@@ -338,7 +393,7 @@ impl RunEntry {
             name: self.spec.name.clone(),
             version: stored.version,
             status,
-            observed,
+            content: ReportContent::Status(Box::new(observed)),
         }))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::{self, Condition};
-use manifests::kinds::{RestartPolicy, TaskStatus};
+use manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use runtime::stop::KillStage;
@@ -42,6 +42,8 @@ pub enum RunNote {
     HealthFailures(u32),
     /// The result of the Mesos check, if it has one.
     CheckResult(Option<i32>),
+    /// The agent has removed files of the run. It lasts until the next removal of the same kind.
+    FilesRemoved(RemovedFiles),
 }
 
 /// The details of a run that are reported along with its state.
@@ -56,6 +58,7 @@ pub(super) struct RunNotes {
     paused: Option<String>,
     /// Whether the run is a Pod whose containers have stopped for a shutdown.
     pub(super) is_suspended: bool,
+    pub(super) removed_files: Vec<RemovedFiles>,
     checks: CheckNotes,
 }
 
@@ -104,6 +107,11 @@ impl RunNotes {
             RunNote::Paused(paused) => self.paused = paused,
             RunNote::HealthFailures(count) => self.checks.health_failures = Some(count),
             RunNote::CheckResult(result) => self.checks.result = Some(result),
+            RunNote::FilesRemoved(removal) => {
+                self.removed_files
+                    .retain(|earlier| earlier.kind != removal.kind);
+                self.removed_files.push(removal);
+            }
         }
     }
 }

@@ -75,10 +75,6 @@ pub enum Event {
     /// Stop all runs, because the agent is shutting down without leaving tasks behind. Holds the
     /// longest grace period, in milliseconds.
     KillAll(u64),
-    /// The disk is nearly full, so remove the files of unneeded runs now, especially the runs of
-    /// deleted tasks. Send this event repeatedly while the pressure lasts, since more runs end in
-    /// the meantime.
-    DiskPressure,
 }
 
 /// Why the agent stops a run on its own initiative.
@@ -129,8 +125,8 @@ pub struct TaskManager {
     settings: TaskManagerSettings,
     runs: BTreeMap<RunId, RunEntry>,
     timers: BTreeSet<(u64, RunId)>,
-    /// The latest runs whose removal was scheduled, with its time.
-    retained: VecDeque<(u64, RunId)>,
+    /// The latest runs whose removal was scheduled, with its time, by namespace.
+    retained: BTreeMap<String, VecDeque<(u64, RunId)>>,
     launch_queue: LaunchQueue,
     executors: DefaultExecutors,
     /// Runs that may have something to report.
@@ -158,7 +154,7 @@ impl TaskManager {
             settings,
             runs: BTreeMap::new(),
             timers: BTreeSet::new(),
-            retained: VecDeque::new(),
+            retained: BTreeMap::new(),
             launch_queue: LaunchQueue::default(),
             executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
@@ -181,12 +177,8 @@ impl TaskManager {
         disk_state: RunDiskState,
         now_ms: u64,
     ) -> Vec<Effect> {
-        let ended_for_ms = disk_state.ended_for_ms;
         let (run, actions) = recover(disk_state, now_ms);
-        let mut entry = RunEntry::new(run, spec);
-        let kept_ms = self.settings.retention_ms.saturating_sub(ended_for_ms);
-        entry.keep_until_ms = now_ms.saturating_add(kept_ms);
-        self.runs.insert(id.clone(), entry);
+        self.runs.insert(id.clone(), RunEntry::new(run, spec));
         let mut effects = Vec::new();
         self.adopt_containers(id, &mut effects);
         self.push_effects(id, actions, &mut effects);
@@ -227,7 +219,6 @@ impl TaskManager {
             Event::ReportResponses(responses) => self.on_responses(responses, now_ms, &mut effects),
             Event::Tick => self.tick(now_ms, &mut effects),
             Event::KillAll(grace_max_ms) => self.kill_all(grace_max_ms, now_ms, &mut effects),
-            Event::DiskPressure => self.reclaim_disk_space(now_ms, &mut effects),
         }
         self.reconcile_groups(now_ms, &mut effects);
         self.advance_shutdown(now_ms, &mut effects);
@@ -342,7 +333,6 @@ impl TaskManager {
         ) {
             self.timers.insert((now_ms + STARTING_AFTER_MS, id.clone()));
         }
-        self.start_retention(id, was_over, now_ms);
         self.update_launch_queue(id, was_over);
     }
 

@@ -1175,39 +1175,6 @@ fn a_run_that_the_servers_marked_terminal_is_stopped() {
 }
 
 #[test]
-fn unneeded_files_are_removed_under_disk_pressure() {
-    let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.handle(Event::DiskPressure), "", "it runs");
-    fixture.run(0, RunEvent::Ended(exited(0)));
-    fixture.now_ms += 60_000;
-    assert_eq!(
-        fixture.handle(Event::DiskPressure),
-        "",
-        "its exit has not been reported"
-    );
-    assert_eq!(fixture.report(13), "0 Finished; mark 0");
-    assert_eq!(
-        fixture.handle(Event::DiskPressure),
-        "remove 0",
-        "it ended long ago"
-    );
-    assert_eq!(fixture.observe(0, 14, "Finished"), "", "and is not missed");
-
-    let mut fixture = ManagerFixture::running();
-    fixture.run(0, RunEvent::Ended(exited(0)));
-    fixture.report(13);
-    assert_eq!(
-        fixture.handle(Event::DiskPressure),
-        "",
-        "somebody may look at it"
-    );
-    fixture.handle(Event::Deleted("u".to_owned()));
-    assert_eq!(fixture.handle(Event::DiskPressure), "remove 0");
-    fixture.now_ms += 60_000;
-    assert_eq!(fixture.handle(Event::Tick), "", "they go once");
-}
-
-#[test]
 fn a_run_without_a_record() {
     let table = [
         ("Staging", json!({}), "checkpoint 0"),

@@ -300,6 +300,12 @@ impl FakeCluster {
             .collect()
     }
 
+    pub(crate) fn has_event(&self, task: &str, reason: &str) -> bool {
+        let store = self.store.lock().unwrap();
+        let mut events = store.events.iter();
+        events.any(|event| event["involvedObject"]["name"] == task && event["reason"] == reason)
+    }
+
     pub(crate) fn agent(&self) -> Option<Value> {
         self.store.lock().unwrap().agent.clone()
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use runtime::LogRotation;
+use runtime::edge::files::disk_space::measure;
 use serde_json::{Value, json};
 
 use super::test_host::TestHost;
@@ -127,6 +128,69 @@ pub(crate) fn on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs
     host.until_state("next", "Finished");
     let (_, log) = host.get("stoa:servers", &host.log_path("next", 0));
     assert_eq!(log, "hello\n");
+}
+
+/// The writer ends by itself, so only its files show who has filled the disk.
+pub(crate) fn a_full_disk_takes_from_the_namespace_that_filled_it() {
+    let host = TestHost::new();
+    let _small = SmallTmpfs::mount_over(host.data.path(), "size=200m").unwrap();
+    let mut full = SmallDiskHost { host, _small };
+    let host = &mut full.host;
+    host.start();
+    let put_of_neighbour = |name: &str, script: &str| {
+        let mut task = shell(script);
+        task["metadata"] = json!({"namespace": "quiet"});
+        host.cluster.put(name, &task);
+    };
+    put_of_neighbour("train", "echo model >model");
+    put_of_neighbour("web", "head -c 70M /dev/zero >data; : >ready; sleep 1000");
+    host.until_state("train", "Finished");
+    let ready = host.sandbox("web", 0).join("ready");
+    wait::until_true("the neighbour has written", || ready.exists());
+    let fill = "echo filling; head -c 100M /dev/zero >data";
+    host.cluster.put("greedy", &shell(fill));
+    host.until_state("greedy", "Finished");
+
+    // Another program writes so fast that the agent does not wait for the grace period.
+    let other = host.data.path().join("other");
+    let other = fs::File::options().create(true).append(true).open(other);
+    let mut other = other.unwrap();
+    let data = host.sandbox("greedy", 0).join("data");
+    wait::until_true("the largest files are removed", || {
+        let is_removed = !data.exists();
+        let free = measure(host.data.path()).unwrap().free_bytes;
+        if free < 2 << 20 {
+            other.set_len(11 << 20).unwrap();
+        } else if !is_removed {
+            other.write_all(&vec![1; 1 << 20]).unwrap();
+        }
+        is_removed
+    });
+    let removed = |host: &TestHost| {
+        wait::until(|| {
+            let status = host.cluster.task("greedy")["status"].clone();
+            let is_reported = status["removedFiles"][0]["kind"] == "Sandbox";
+            is_reported.then_some(()).ok_or_else(|| status.to_string())
+        });
+    };
+    removed(host);
+    wait::until_true("the Event is written", || {
+        host.cluster.has_event("greedy", "FilesRemoved")
+    });
+    until_pressure(host, "False");
+    assert!(host.sandbox("train", 0).join("model").exists());
+    assert_eq!(host.cluster.task("web")["status"]["state"], "Running");
+    let (_, log) = host.get("stoa:servers", &host.log_path("greedy", 0));
+    assert_eq!(log, "filling\n");
+
+    // The next agent process reports a removal that the servers lack.
+    host.kill();
+    let forgotten = json!({"status": {"removedFiles": null}});
+    host.cluster.put("greedy", &forgotten);
+    host.start();
+    removed(host);
+    host.cluster.put("web", &json!({"spec": {"killed": true}}));
+    host.until_state("web", "Killed");
 }
 
 /// Fills the disk completely.

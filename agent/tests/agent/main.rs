@@ -331,6 +331,11 @@ fn trials() -> Vec<Trial> {
     ));
     trials.push(if_supported(
         disk::can_mount(),
+        "disk::a_full_disk_takes_from_the_namespace_that_filled_it",
+        disk::a_full_disk_takes_from_the_namespace_that_filled_it,
+    ));
+    trials.push(if_supported(
+        disk::can_mount(),
         "disk::an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts",
         disk::an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts,
     ));

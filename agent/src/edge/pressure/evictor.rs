@@ -5,9 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::disk_space::{DiskThreshold, imminent_exhaustion, safe_ms};
 use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::disk_space;
 use runtime::edge::process::cgroup::allocatable::pid_count;
 use runtime::edge::process::freezer;
 use runtime::edge::process::kill::{force_kill, note_forced_kill};
@@ -23,12 +21,6 @@ use crate::edge::event_writer::PodEventWriter;
 use crate::lifecycle::events::PodEvent;
 use crate::pressure::{NamespacePidLimit, PressureAction};
 use crate::task::{Event, RunFailure, RunNote};
-
-/// A disk that would be full within this time cannot wait for old files to be deleted.
-const FULL_DISK_HORIZON: Duration = Duration::from_secs(2);
-
-/// The shortest time between two checks of the disk. One takes a microsecond.
-const DISK_INTERVAL_MIN: Duration = Duration::from_millis(25);
 
 /// Acts on runs, and reports that to the task manager.
 #[derive(Debug)]
@@ -52,35 +44,6 @@ impl RunEvictor {
                 self.send(Event::Failing(id, failure)).await;
             }
             sleep(CHECK_INTERVAL.max(began.elapsed() * 9)).await;
-        }
-    }
-
-    /// Evicts a run at once if the disk is about to be full, when the writes of all runs would fail.
-    pub(super) async fn prevent_full_disk(&self, threshold: DiskThreshold) {
-        let mut meter = RunUsageMeter::default();
-        let mut before = None;
-        loop {
-            let began = Instant::now();
-            let now = disk_space::measure(self.data_dir.root()).ok();
-            let short = std::mem::replace(&mut before, now.map(|now| (began, now)))
-                .zip(now)
-                .and_then(|((at, before), now)| {
-                    let intervals = FULL_DISK_HORIZON.as_millis() / (began - at).as_millis().max(1);
-                    imminent_exhaustion(before, now, threshold, intervals.max(1) as u64)
-                });
-            if let Some(short) = short
-                && let Some((id, message)) = self
-                    .measure(&mut meter, move |meter, dir| meter.filling_disk(dir, short))
-                    .await
-            {
-                self.evict_now(vec![(id, message)]).await;
-            }
-            let safe = Duration::from_millis(now.map_or(u64::MAX, |now| safe_ms(now, threshold)));
-            sleep(
-                safe.clamp(DISK_INTERVAL_MIN, CHECK_INTERVAL)
-                    .max(began.elapsed()),
-            )
-            .await;
         }
     }
 
@@ -159,7 +122,7 @@ impl RunEvictor {
         self.send(Event::Failing(id, failure)).await;
     }
 
-    async fn evict_now(&self, victims: Vec<(RunId, String)>) {
+    pub(super) async fn evict_now(&self, victims: Vec<(RunId, String)>) {
         // A victim may exit while another is being killed, and the task manager must know why by then.
         for (id, message) in victims.clone() {
             self.evict(id, message, Some(0)).await;
@@ -177,7 +140,7 @@ impl RunEvictor {
         }
     }
 
-    fn record(&self, id: &RunId, reason: &'static str, message: &str) {
+    pub(super) fn record(&self, id: &RunId, reason: &'static str, message: &str) {
         if let Ok(Some(spec)) = self.data_dir.run(id).spec() {
             self.event_writer
                 .enqueue(PodEvent::warning(None, reason, message), &spec);
@@ -193,7 +156,7 @@ impl RunEvictor {
         changed.await.map_err(io::Error::other).flatten()
     }
 
-    async fn send(&self, event: Event) {
+    pub(super) async fn send(&self, event: Event) {
         // The send only fails while the agent is shutting down.
         let _stopping = self.events.send(event).await;
     }

@@ -3,29 +3,46 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::fs::{self, Metadata};
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::rc::Rc;
 
 use runtime::RunId;
+use runtime::disk_space::DiskShortage;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::run::RunDir;
 use runtime::edge::kernel::procs::{self, ProcStat};
 use runtime::edge::process::{cgroup, kill};
+use rustix::io::Errno;
 
-/// Bounds the time and the memory of one measurement.
+/// Bounds the time and the memory of a periodic measurement.
 const FILES_MAX: u64 = 2_000_000;
+
+/// A directory with a longer path is reached through a descriptor, because paths end at 4,096 bytes.
+const PATH_BYTES_MAX: usize = 3_000;
 
 /// What files use of the agent's file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileUsage {
     pub(crate) bytes: u64,
     pub(crate) inodes: u64,
+    /// Whether some files were left out for lack of descriptors or memory.
+    pub(super) is_partial: bool,
 }
 
 impl FileUsage {
-    fn add(&mut self, file: &Metadata) {
+    pub(super) const fn amount(self, of: DiskShortage) -> u64 {
+        match of {
+            DiskShortage::Space => self.bytes,
+            DiskShortage::Inodes => self.inodes,
+        }
+    }
+
+    pub(super) fn add(&mut self, file: &Metadata) {
         self.bytes = self.bytes.saturating_add(file.blocks().saturating_mul(512));
         self.inodes += 1;
     }
@@ -53,42 +70,108 @@ impl DeletedFileHolders {
     }
 }
 
-/// Does not follow symlinks. Skips other mounted file systems, because they have their own sizes.
+/// Measures up to [`FILES_MAX`] files of a run.
 pub(crate) fn run_files(
     data_dir: &AgentDataDir,
     id: &RunId,
     holders: &DeletedFileHolders,
 ) -> FileUsage {
+    measure_run(data_dir, id, holders, FILES_MAX)
+}
+
+/// Measures all files of a run. A lower bound would not do for comparing it with other runs.
+pub(super) fn all_run_files(
+    data_dir: &AgentDataDir,
+    id: &RunId,
+    holders: &DeletedFileHolders,
+) -> FileUsage {
+    measure_run(data_dir, id, holders, u64::MAX)
+}
+
+/// Measures the files in directories, on the file system of the first.
+pub(super) fn files_below(dirs: Vec<PathBuf>) -> FileUsage {
+    FileWalk::on_device_of(dirs.first()).finish(dirs, u64::MAX)
+}
+
+fn measure_run(
+    data_dir: &AgentDataDir,
+    id: &RunId,
+    holders: &DeletedFileHolders,
+    files_max: u64,
+) -> FileUsage {
     let sandbox = data_dir.sandbox(id);
-    let volumes = data_dir.volumes().join(id.to_string());
-    let device = fs::symlink_metadata(&sandbox).map(|top| top.dev()).ok();
-    let mut dirs = vec![data_dir.run(id).path().to_path_buf(), volumes, sandbox];
-    let mut usage = FileUsage::default();
-    let mut linked = BTreeSet::new();
+    let mut walk = FileWalk::on_device_of(Some(&sandbox));
+    let device = walk.device;
     let pids = holders.of_run(&data_dir.run(id)).into_iter().flatten();
     for found in pids.flat_map(|pid| deleted_files(pid, device)) {
-        if linked.insert(found.ino()) {
-            usage.add(&found);
+        if walk.linked.insert(found.ino()) {
+            walk.usage.add(&found);
         }
     }
-    while let Some(dir) = dirs.pop() {
-        // The directory may have been deleted in the meantime.
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let Some(found) = entry.metadata().ok().filter(|it| Some(it.dev()) == device) else {
-                continue;
-            };
-            if found.is_dir() {
-                dirs.push(entry.path());
-            } else if found.nlink() > 1 && !linked.insert(found.ino()) {
-                continue;
-            }
-            usage.add(&found);
-            if usage.inodes >= FILES_MAX {
-                return usage;
-            }
+    let volumes = data_dir.volumes().join(id.to_string());
+    let records = data_dir.run(id).path().to_path_buf();
+    walk.finish(vec![records, volumes, sandbox], files_max)
+}
+
+/// Does not follow symlinks. Skips other mounted file systems, because they have their own sizes.
+#[derive(Default)]
+struct FileWalk {
+    device: Option<u64>,
+    /// The inodes that may be found again.
+    linked: BTreeSet<u64>,
+    usage: FileUsage,
+}
+
+impl FileWalk {
+    fn on_device_of(dir: Option<&PathBuf>) -> Self {
+        Self {
+            device: dir.and_then(|dir| Some(fs::symlink_metadata(dir).ok()?.dev())),
+            ..Self::default()
         }
     }
-    usage
+
+    fn finish(mut self, dirs: Vec<PathBuf>, files_max: u64) -> FileUsage {
+        // Each directory has the descriptor at which its path starts, if it needs one.
+        let mut dirs = Vec::from_iter(dirs.into_iter().map(|dir| (dir, None)));
+        while let Some((mut dir, mut start)) = dirs.pop() {
+            if dir.as_os_str().len() > PATH_BYTES_MAX {
+                // With the dot, only a directory is opened.
+                let Some(opened) = self.check(File::open(dir.join("."))) else {
+                    continue;
+                };
+                dir = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
+                start = Some(Rc::new(opened));
+            }
+            for entry in self
+                .check(fs::read_dir(&dir))
+                .into_iter()
+                .flatten()
+                .flatten()
+            {
+                let found = self.check(entry.metadata());
+                let Some(found) = found.filter(|found| Some(found.dev()) == self.device) else {
+                    continue;
+                };
+                if found.is_dir() {
+                    dirs.push((entry.path(), start.clone()));
+                } else if found.nlink() > 1 && !self.linked.insert(found.ino()) {
+                    continue;
+                }
+                self.usage.add(&found);
+                if self.usage.inodes >= files_max {
+                    return self.usage;
+                }
+            }
+        }
+        self.usage
+    }
+
+    /// Most errors mean that a file was deleted in the meantime, or that a mount is broken.
+    fn check<T>(&mut self, result: io::Result<T>) -> Option<T> {
+        let errno = result.as_ref().err().and_then(Errno::from_io_error);
+        self.usage.is_partial |= matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
+        result.ok()
+    }
 }
 
 /// Returns the open files of a process that have no name, on `device` or in a container's writable layer.
@@ -137,6 +220,20 @@ mod tests {
         };
         assert!(has_it(Some(own.dev())));
         assert!(!has_it(None));
+    }
+
+    #[test]
+    fn files_count_however_long_their_path_is() {
+        let root = tempfile::tempdir().unwrap();
+        let top = root.path().join("top");
+        let outer = root.path().join("outer");
+        fs::create_dir(&top).unwrap();
+        for _ in 0..40 {
+            fs::create_dir(&outer).unwrap();
+            fs::rename(&top, outer.join("d".repeat(250))).unwrap();
+            fs::rename(&outer, &top).unwrap();
+        }
+        assert_eq!(files_below(vec![top]).inodes, 40);
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! Measures each run's usage of the resources that are under pressure. Memory and CPU usage come
-//! from the run's cgroups, and disk usage from its files.
+//! from the run's cgroups. Disk limits are compared with its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use std::io;
 use std::path::PathBuf;
 
-use runtime::disk_space::DiskShortage;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::clock;
 use runtime::edge::process::cgroup::allocatable::{UnreclaimableUsage, forbid_new_processes};
@@ -17,7 +16,7 @@ use runtime::{RunId, RunRequests, StopReason};
 use super::files::{DeletedFileHolders, run_files};
 use crate::pressure::{
     NamespacePidLimit, PressureResource, PriorityScope, RunPressureUsage, UsageAndRequest,
-    disk_limit_exceeded, first_victim,
+    disk_limit_exceeded,
 };
 use crate::task::RunFailure;
 
@@ -57,7 +56,6 @@ impl RunUsageMeter {
                 .or_default()
                 .insert(run.requested.priority);
         }
-        let holders = DeletedFileHolders::default();
         let has_revocable = priorities.keys().any(|scope| scope.is_revocable);
         let runs = self.runs.iter_mut().map(|(id, run)| {
             // Nothing is frozen for CPU among equal priorities, which saves thousands of measurements.
@@ -66,7 +64,7 @@ impl RunUsageMeter {
             let matters = |of: PressureResource| {
                 under_pressure.contains(&of) && (of != PressureResource::Cpu || may_pause)
             };
-            run.usage(data_dir, id, &holders, matters)
+            run.usage(id, matters)
         });
         Ok(runs.collect())
     }
@@ -77,14 +75,11 @@ impl RunUsageMeter {
         data_dir: &AgentDataDir,
     ) -> io::Result<Vec<RunPressureUsage>> {
         self.refresh(data_dir)?;
-        let holders = DeletedFileHolders::default();
         let runs = self.runs.iter_mut().map(|(id, run)| {
             if let Some(now) = run.is_pod.then(|| MeteredRun::read(data_dir, id)).flatten() {
                 run.requested = now.requested;
             }
-            run.usage(data_dir, id, &holders, |resource| {
-                resource == PressureResource::Cpu
-            })
+            run.usage(id, |resource| resource == PressureResource::Cpu)
         });
         Ok(runs.collect())
     }
@@ -136,28 +131,6 @@ impl RunUsageMeter {
         Ok(victims.collect())
     }
 
-    /// Returns the run to evict for a disk that is about to be full. It can write no more, and is
-    /// returned once.
-    pub(super) fn filling_disk(
-        &mut self,
-        data_dir: &AgentDataDir,
-        short: DiskShortage,
-    ) -> io::Result<Option<(RunId, String)>> {
-        let resource = match short {
-            DiskShortage::Space => PressureResource::Disk,
-            DiskShortage::Inodes => PressureResource::Inodes,
-        };
-        let runs = self.measure(data_dir, &[resource].into())?;
-        let victim = first_victim(resource, &runs).filter(|(id, _)| {
-            let run = self.runs.get_mut(id);
-            run.is_some_and(|run| !std::mem::replace(&mut run.is_evicted, true))
-        });
-        if let Some((id, _)) = &victim {
-            let _is_killed_next = kill::suspend(&data_dir.run(id));
-        }
-        Ok(victim)
-    }
-
     fn refresh(&mut self, data_dir: &AgentDataDir) -> io::Result<()> {
         let live = data_dir.running_runs()?;
         self.runs.retain(|id, _| live.contains(id));
@@ -194,16 +167,13 @@ impl MeteredRun {
 
     fn usage(
         &mut self,
-        data_dir: &AgentDataDir,
         id: &RunId,
-        holders: &DeletedFileHolders,
         matters: impl Fn(PressureResource) -> bool,
     ) -> RunPressureUsage {
         let RunRequests {
             priority,
             is_executor,
             memory,
-            disk,
             cpu,
             ..
         } = self.requested;
@@ -212,10 +182,8 @@ impl MeteredRun {
             id: id.clone(),
             priority,
             scope: self.scope.clone(),
-            inodes: 0,
             is_executor,
             memory: share(memory),
-            disk: share(disk),
             cpu: share(cpu),
             shared_bytes: 0,
             kernel_bytes: 0,
@@ -230,10 +198,6 @@ impl MeteredRun {
         if matters(PressureResource::Cpu) {
             let now = cgroup_usage(&self.cgroups);
             usage.cpu.used = self.cpu_millicores(now.cpu_us, clock::now_ms() * 1_000);
-        }
-        if matters(PressureResource::Disk) || matters(PressureResource::Inodes) {
-            let files = run_files(data_dir, id, holders);
-            (usage.disk.used, usage.inodes) = (files.bytes, files.inodes);
         }
         usage
     }
@@ -299,7 +263,6 @@ mod tests {
         let data_dir = AgentDataDir::open(root.path()).unwrap();
         let requests = Some(RunRequests {
             priority: 3,
-            disk: 7,
             disk_limit: Some(90_000),
             ..RunRequests::default()
         });
@@ -325,14 +288,12 @@ mod tests {
             File::open(&file).unwrap().sync_all().unwrap();
         }
         let mut meter = RunUsageMeter::default();
-        let short = BTreeSet::from([PressureResource::Disk]);
+        let short = BTreeSet::from([PressureResource::Pids]);
         let found = meter.measure(&data_dir, &short).unwrap();
         let [usage] = found.as_slice() else {
             panic!("{found:?}");
         };
         assert_eq!((usage.id.uid(), usage.priority), ("lives", 3));
-        assert!(usage.disk.used >= 100_000, "{usage:?}");
-        assert_eq!((usage.disk.requested, usage.memory.used), (7, 0));
         let over = meter.over_disk_limit(&data_dir).unwrap();
         assert!(
             matches!(&over[..], [(id, failure)] if *id == usage.id && failure.stop == StopReason::DiskLimit)

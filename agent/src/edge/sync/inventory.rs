@@ -3,7 +3,7 @@
 //! After a restore from a backup, the servers have older state. Without the upload, the agent would
 //! stop every run that the servers do not list, and shrink every volume that has grown.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -15,6 +15,7 @@ use http::Request;
 use log_throttle::LogThrottle;
 use manifests::restore::KnownVolume;
 use manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::write_atomic;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
@@ -23,6 +24,7 @@ use tracing::{debug, info, warn};
 
 use super::heartbeat::{self, HEARTBEAT_TIMEOUT_MAX};
 use super::register::AgentRegistration;
+use crate::pressure::disk::FileOwner;
 use crate::task::TaskManager;
 
 /// A request to the main loop about its runs, with the reply channel.
@@ -36,6 +38,8 @@ pub(crate) enum RunListQuery {
     InventoryAfterRestore(oneshot::Sender<Vec<KnownRun>>),
     /// Whether that cluster has all statuses.
     IsReported(oneshot::Sender<bool>),
+    /// Whose the files of each run are.
+    FileOwners(oneshot::Sender<BTreeMap<RunId, FileOwner>>),
 }
 
 impl RunListQuery {
@@ -46,6 +50,7 @@ impl RunListQuery {
             Self::Inventory(reply) => _ = reply.send(manager.inventory()),
             Self::InventoryAfterRestore(reply) => _ = reply.send(manager.inventory_after_restore()),
             Self::IsReported(reply) => _ = reply.send(manager.has_reported_inventory()),
+            Self::FileOwners(reply) => _ = reply.send(manager.file_owners()),
         }
     }
 }

@@ -1,9 +1,13 @@
 //! Garbage collection of the files of ended runs.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use runtime::RunId;
 
 use super::{Effect, TaskManager};
+use crate::pressure::disk::{FileOwner, RunStage};
 use crate::task::run::RunState;
+use crate::task::run_entry::RunEntry;
 
 /// How long a deleted Pod's run stays whole, for those who are still reading its logs.
 const DELETED_POD_RETENTION_MS: u64 = 10_000;
@@ -24,11 +28,11 @@ impl TaskManager {
         } else if entry.gc_at_ms.is_some() {
             return;
         }
+        let own = self.retained.entry(entry.spec.namespace.clone());
+        own.or_default().push_back((at_ms, id.clone()));
         self.collect_by(id, at_ms);
-        self.retained.push_back((at_ms, id.clone()));
         // The run may be wanted again, or gone.
-        if self.retained.len() > RETAINED_RUNS_MAX
-            && let Some((at_ms, oldest)) = self.retained.pop_front()
+        if let Some((at_ms, oldest)) = self.take_surplus_run()
             && self
                 .runs
                 .get(&oldest)
@@ -36,6 +40,18 @@ impl TaskManager {
         {
             self.collect_by(&oldest, now_ms);
         }
+    }
+
+    /// Beyond [`RETAINED_RUNS_MAX`], returns the oldest run of the namespace that has the most.
+    fn take_surplus_run(&mut self) -> Option<(u64, RunId)> {
+        if self.retained.values().map(VecDeque::len).sum::<usize>() <= RETAINED_RUNS_MAX {
+            return None;
+        }
+
+        let largest = self.retained.values_mut().max_by_key(|runs| runs.len())?;
+        let oldest = largest.pop_front();
+        self.retained.retain(|_, runs| !runs.is_empty());
+        oldest
     }
 
     /// Schedules the run's removal for this time, unless it is due earlier.
@@ -63,24 +79,39 @@ impl TaskManager {
         })
     }
 
-    /// Starts the retention period of a run that has just ended, so that recent logs are kept even
-    /// under disk pressure.
-    pub(super) fn start_retention(&mut self, id: &RunId, was_over: bool, now_ms: u64) {
-        let keep_ms = now_ms.saturating_add(self.settings.retention_ms);
-        if let Some(entry) = self.runs.get_mut(id)
-            && entry.run.is_over()
-            && !was_over
-        {
-            entry.keep_until_ms = keep_ms;
-        }
+    /// Returns whose the files of each run are, and what may be done with them.
+    pub(crate) fn file_owners(&self) -> BTreeMap<RunId, FileOwner> {
+        let runs = self.runs.iter();
+        runs.map(|(id, entry)| (id.clone(), file_owner(entry)))
+            .collect()
     }
+}
 
-    /// Removes the files of every run whose task is gone, and of runs past their retention time.
-    pub(super) fn reclaim_disk_space(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
-        let is_reported = |run: &RunState| matches!(run, RunState::Reported { .. });
-        let useless = self.runs.extract_if(.., |_, entry| {
-            is_reported(&entry.run) && (entry.gc_at_ms.is_some() || entry.keep_until_ms <= now_ms)
-        });
-        effects.extend(useless.map(|(id, _)| Effect::Remove(id)));
+fn file_owner(entry: &RunEntry) -> FileOwner {
+    let requests = entry.spec.requests.as_ref();
+    let is_executor = requests.is_some_and(|requests| requests.is_executor);
+    let stage = match entry.run {
+        RunState::Reported { .. } if entry.gc_at_ms.is_some() => RunStage::Obsolete,
+        RunState::Ended { .. } | RunState::Reported { .. } => RunStage::Ended,
+        RunState::Launching { .. } | RunState::Running { .. } | RunState::Killing { .. }
+            if !is_executor =>
+        {
+            RunStage::Running
+        }
+        RunState::Waiting { .. }
+        | RunState::Accepted { .. }
+        | RunState::Held
+        | RunState::Fetching { .. }
+        | RunState::Aborting { .. }
+        | RunState::Launching { .. }
+        | RunState::Running { .. }
+        | RunState::Killing { .. } => RunStage::Untouchable,
+    };
+    FileOwner {
+        namespace: entry.spec.namespace.clone(),
+        // If a power cut has taken the checkpoint, the files may well be within the request.
+        requested_bytes: requests.map_or(u64::MAX, |requests| requests.disk),
+        is_critical: !entry.run.is_over() && requests.is_some_and(|requests| requests.is_critical),
+        stage,
     }
 }

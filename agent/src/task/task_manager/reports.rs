@@ -80,8 +80,9 @@ impl TaskManager {
 
             match response {
                 ReportResponse::Stored { version } => {
-                    entry.on_stored(version, report.observed);
-                    if state.is_terminal() {
+                    let announces_end = report.announces_end();
+                    entry.on_stored(version, report.content);
+                    if announces_end {
                         self.apply(&id, RunEvent::Acknowledged, now_ms, effects);
                     }
                 }

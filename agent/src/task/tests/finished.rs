@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::pressure::disk::RunStage;
 
 /// Returns a Pod that runs, and is reported as Running.
 fn running_pod(restart_policy: &str) -> ManagerFixture {
@@ -78,15 +79,16 @@ fn a_pod_is_forgotten_ten_seconds_after_its_deletion() {
 }
 
 #[test]
-fn only_the_latest_thousand_runs_of_deleted_tasks_are_kept() {
+fn beyond_a_thousand_runs_of_deleted_tasks_the_largest_namespace_loses_its_oldest() {
     let mut fixture = ManagerFixture::new();
     let id = |number: u32| RunId::new(&format!("u{number}"), 0).unwrap();
     for number in 0..1_002 {
+        let namespace = if number == 0 { "quiet" } else { "busy" };
         let task = observed_task(
             0,
             10,
             "Staging",
-            &json!({"metadata": {"uid": id(number).uid()}}),
+            &json!({"metadata": {"uid": id(number).uid(), "namespace": namespace}}),
         );
         fixture.handle(Event::Observed(Box::new(task)));
         fixture.handle(Event::Prepared(id(number), vec![]));
@@ -95,7 +97,7 @@ fn only_the_latest_thousand_runs_of_deleted_tasks_are_kept() {
     }
     assert_eq!(
         fixture.manager.handle(Event::Tick, fixture.now_ms),
-        [0, 1].map(|number| Effect::Remove(id(number)))
+        [1, 2].map(|number| Effect::Remove(id(number)))
     );
     assert_eq!(fixture.manager.known_runs().len(), 1_000);
 }
@@ -112,4 +114,42 @@ fn a_pod_that_a_restore_brought_back_is_forgotten_again() {
     fixture.handle(Event::Deleted("u".to_owned()));
     fixture.now_ms += 10_000;
     assert_eq!(fixture.handle(Event::Tick), "keep n/t");
+}
+
+#[test]
+fn the_files_of_a_run_are_a_result_until_its_task_is_deleted() {
+    let stage = |fixture: &ManagerFixture| {
+        let (_, owner) = fixture.manager.file_owners().pop_first().unwrap();
+        owner.stage
+    };
+    let mut fixture = ManagerFixture::running();
+    assert_eq!(stage(&fixture), RunStage::Running);
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    fixture.report(13);
+    fixture.now_ms += 24 * 3_600_000;
+    assert_eq!(fixture.handle(Event::Tick), "");
+    assert_eq!(stage(&fixture), RunStage::Ended);
+    fixture.handle(Event::Deleted("u".to_owned()));
+    assert_eq!(stage(&fixture), RunStage::Obsolete);
+}
+
+#[test]
+fn a_removal_after_the_end_is_reported_until_it_is_stored() {
+    let mut fixture = ManagerFixture::running();
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    fixture.report(13);
+    let removal = json!({"kind": "Logs", "at": "2027-01-01T00:00:00Z", "message": "full"});
+    let note = RunNote::FilesRemoved(serde_json::from_value(removal.clone()).unwrap());
+    fixture.handle(Event::Note(RunId::new("u", 0).unwrap(), note));
+
+    let mut batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
+    let report = batch.remove(0);
+    assert_eq!(report.status, json!({"removedFiles": [removal]}));
+    assert!(!report.announces_end(), "the saved end of its log stays");
+    let stale = vec![(report, ReportResponse::Stale)];
+    fixture.handle(Event::ReportResponses(stale));
+    assert_eq!(fixture.report(15), "");
+    fixture.observe(0, 14, "Finished");
+    assert_eq!(fixture.report(15), "0 Finished; ");
+    assert_eq!(fixture.report(16), "");
 }

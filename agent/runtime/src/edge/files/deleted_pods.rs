@@ -1,10 +1,11 @@
 //! The output of deleted Pods, which is all that the agent keeps of them.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tracing::warn;
@@ -59,21 +60,40 @@ fn move_output(data_dir: &AgentDataDir, id: &RunId, to: &Path) -> io::Result<()>
     Ok(())
 }
 
-/// Removes the output that has been kept for `retention`, and that of all but the latest Pods.
+/// Lists the directories of kept output, each with its namespace.
+pub fn list(data_dir: &AgentDataDir) -> Vec<(String, PathBuf)> {
+    let entries = fs::read_dir(data_dir.deleted_pods()).into_iter().flatten();
+    let found = entries.flatten().filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        Some((name.split('_').next()?.to_owned(), entry.path()))
+    });
+    found.collect()
+}
+
+/// Removes the output that has been kept for `retention`. Beyond [`PODS_MAX`], the namespace that
+/// has the most loses its oldest.
 pub fn collect(data_dir: &AgentDataDir, retention: Duration) {
-    let entries = fs::read_dir(data_dir.deleted_pods())
-        .into_iter()
-        .flatten()
-        .flatten();
-    let dated =
-        entries.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())));
-    let mut all = Vec::from_iter(dated);
-    all.sort_by_key(|(since, _)| Reverse(*since));
-    for (newer, (since, path)) in all.into_iter().enumerate() {
+    let mut due = Vec::new();
+    let mut kept: BTreeMap<String, BinaryHeap<_>> = BTreeMap::new();
+    for (namespace, path) in list(data_dir) {
+        let Ok(since) = fs::metadata(&path).and_then(|dir| dir.modified()) else {
+            continue;
+        };
         // A time in the future is from a clock that was ahead, and must not keep the output for years.
         let age = since.elapsed().unwrap_or_else(|future| future.duration());
-        let is_due = newer >= PODS_MAX || age >= retention;
-        if is_due && let Err(error) = remove_tree(&path) {
+        if age >= retention {
+            due.push(path);
+        } else {
+            let own = kept.entry(namespace).or_default();
+            own.push((Reverse(since), path));
+        }
+    }
+    for _ in PODS_MAX..kept.values().map(BinaryHeap::len).sum() {
+        let largest = kept.values_mut().max_by_key(|own| own.len());
+        due.extend(largest.and_then(BinaryHeap::pop).map(|(_, path)| path));
+    }
+    for path in due {
+        if let Err(error) = remove_tree(&path) {
             warn!(%error, "cannot remove {}", path.display());
         }
     }
@@ -136,15 +156,17 @@ mod tests {
         let data_dir = AgentDataDir::open(root.path()).unwrap();
         let kept = data_dir.deleted_pods();
         for age_min in 0..PODS_MAX as u64 + 2 {
-            let dir = kept.join(format!("{age_min:04}"));
+            let namespace = if age_min > 1_000 { "a" } else { "busy" };
+            let dir = kept.join(format!("{namespace}_{age_min:04}"));
             fs::create_dir_all(&dir).unwrap();
             let since = SystemTime::now() - Duration::from_mins(age_min);
             fs::File::open(dir).unwrap().set_modified(since).unwrap();
         }
         collect(&data_dir, Duration::MAX);
-        assert_eq!(names(&kept).last().unwrap(), "0999");
+        assert_eq!(names(&kept).last().unwrap(), "busy_0998");
+        assert_eq!(names(&kept)[0], "a_1001");
         collect(&data_dir, Duration::from_mins(60));
-        assert_eq!(names(&kept).last().unwrap(), "0059");
+        assert_eq!(names(&kept).last().unwrap(), "busy_0059");
         collect(&data_dir, Duration::ZERO);
         assert_eq!(names(&kept), [""; 0]);
     }

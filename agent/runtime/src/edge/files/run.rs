@@ -6,6 +6,7 @@
 //! - `killing`: the reason and deadline of a kill
 //! - `exit`: the exit status
 //! - `reported`: the servers have the final status
+//! - `removals.json`: the files that the agent removed for lack of disk space
 //!
 //! A run that is more than a plain command also has `plans.json` (how to start each process) and
 //! `members/NAME.json` (the status of each process). For such a run, `pid` names the supervisor,
@@ -31,12 +32,15 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use manifests::kinds::RemovedFiles;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use self::names::{CLAIM, ENTERED, EXIT, KILL, PID, PLANS, PREPARED, PROBES, REPORTED, SPEC};
+use self::names::{
+    CLAIM, ENTERED, EXIT, KILL, PID, PLANS, PREPARED, PROBES, REMOVALS, REPORTED, SPEC,
+};
 use super::{remove_if_present, replace_json, sync_dir};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::edge::files::unless_corrupt;
@@ -328,6 +332,19 @@ impl RunDir {
     /// Returns true if the servers have the final status.
     pub fn is_reported(&self) -> io::Result<bool> {
         Ok(self.read::<bool>(REPORTED)?.unwrap_or(false))
+    }
+
+    /// Reads the latest removal of each kind of the run's files.
+    pub fn removals(&self) -> io::Result<Vec<RemovedFiles>> {
+        let removals = unless_corrupt(self.read(REMOVALS))?;
+        Ok(removals.flatten().unwrap_or_default())
+    }
+
+    pub(super) fn record_removal(&self, removal: RemovedFiles) -> io::Result<()> {
+        let mut removals = self.removals()?;
+        removals.retain(|earlier| earlier.kind != removal.kind);
+        removals.push(removal);
+        self.write_durably(REMOVALS, REMOVALS, &removals)
     }
 
     /// Reads the resources that were prepared for the run before it started.

@@ -135,11 +135,9 @@ fn recover_run(
         // The writable layers are no longer accessible and may be large.
         discard(&dir.writable_layers());
     }
-    let since_us = end.as_ref().map(|end| clock::now_us() - end.finished_us);
     let disk_state = RunDiskState {
         claimed: claimed.is_some(),
         started: dir.started()?,
-        ended_for_ms: since_us.map_or(0, |us| u64::try_from(us / 1_000).unwrap_or(0)),
         end,
         kill,
         reported,

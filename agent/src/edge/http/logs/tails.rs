@@ -69,7 +69,7 @@ impl LogTailUploader {
         if !self.agent.is_in_group.load(Ordering::Relaxed) {
             return;
         }
-        let finished = reports.iter().filter(|it| it.state().is_terminal());
+        let finished = reports.iter().filter(|it| it.announces_end());
         let finished: Vec<_> = finished.cloned().collect();
         for batch in finished.chunks(LogTail::BATCH_MAX) {
             if let Err(error) = self.send(client, batch.to_vec()).await {

@@ -6,6 +6,7 @@ pub(super) const PID: &str = "pid";
 pub(super) const KILL: &str = "killing";
 pub(super) const EXIT: &str = "exit";
 pub(super) const REPORTED: &str = "reported";
+pub(super) const REMOVALS: &str = "removals.json";
 pub(super) const ENTERED: &str = "entered";
 pub(super) const PLANS: &str = "plans.json";
 pub(super) const PREPARED: &str = "gathered.json";
