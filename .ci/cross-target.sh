@@ -6,8 +6,8 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")/arm64
 flags=(--locked --target "$triple" --target-dir "$target")
 export CARGO_INCREMENTAL=0
 
-# The library works only with the compiler of its own version, so conda-forge has to provide both. That pair is one
-# release behind the workspace's rust-version.
+# The library works only with the compiler of its own version, so conda-forge has to provide both. That pair is older
+# than the workspace's rust-version.
 use_conda_forge() {
   local version=1.94.0
   export RUSTC=$target/rust-$version-$triple/bin/rustc

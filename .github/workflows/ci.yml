@@ -17,7 +17,7 @@ jobs:
     # The system tests need root, namespaces and loop devices. .ci/run installs Debian's packages: Ubuntu's chromium is
     # a snap. The Rust version is fixed, because each release adds lints.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The volume lets tests mount overlay file systems, which the container's own does not support.
       options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /tmp
     steps:
@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - name: Install what .ci/run expects
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

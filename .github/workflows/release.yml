@@ -26,7 +26,7 @@ jobs:
       - name: Compare the tag with the version, and build
         run: |
           docker run --rm --volume "$PWD:/stoa" --workdir /stoa --env "STOA_BUILD_COMMIT=${GITHUB_SHA:0:7}" \
-            --env GITHUB_REF_NAME --env DEBFULLNAME --env DEBEMAIL rust:1.95.0-bookworm sh -exc '
+            --env GITHUB_REF_NAME --env DEBFULLNAME --env DEBEMAIL rust:1.100.1-bookworm sh -exc '
               test "$GITHUB_REF_NAME" = "v$(cargo pkgid -p stoa | sed "s/.*@//")"
               # The image gets these files, so they need their security updates.
               apt-get update

@@ -156,7 +156,7 @@ impl PartialFailure {
     /// Returns the value, or prints the error and remembers its code.
     pub(crate) fn check<T>(&mut self, result: CliResult<T>) -> Option<T> {
         if let Err(error) = &result {
-            error.report();
+            let _own_code = error.report();
             // A script may tolerate a missing object or a timeout. Neither must hide a worse error.
             let codes = self.0.into_iter().chain([error.code]);
             self.0 = codes.min_by_key(|code| *code as u8);

@@ -51,7 +51,7 @@ impl Digest {
 
     /// Computes the digest of these bytes.
     pub(crate) fn compute(bytes: &[u8]) -> Self {
-        Self(format!("{:x}", Sha256::digest(bytes)))
+        Self(base16ct::lower::encode_string(&Sha256::digest(bytes)))
     }
 
     /// Returns the 64 hex digits.

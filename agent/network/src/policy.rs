@@ -239,7 +239,7 @@ impl PolicyTable {
             digest.update(range.first.octets());
             digest.update(range.last.octets());
         }
-        let mut name = format!("peers-{:x}", digest.finalize());
+        let mut name = format!("peers-{:x}", base16ct::HexDisplay(&digest.finalize()));
         // Older kernels allow 31 characters.
         name.truncate(31);
         self.sets.insert(name.clone(), ranges);

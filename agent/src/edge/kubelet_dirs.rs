@@ -101,8 +101,8 @@ fn own_dir(data_dir: &AgentDataDir, name: &str) -> Option<PathBuf> {
 
 /// Returns where a volume is staged. Some drivers parse this path and the next.
 pub(crate) fn staging_path(driver: &str, handle: &str) -> PathBuf {
-    let volume = Sha256::digest(handle);
-    format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/{driver}/{volume:x}/globalmount").into()
+    let volume = base16ct::lower::encode_string(&Sha256::digest(handle));
+    format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/{driver}/{volume}/globalmount").into()
 }
 
 /// Returns where a volume is published for a Pod.

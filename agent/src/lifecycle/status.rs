@@ -196,10 +196,7 @@ impl ContainerStatusView<'_> {
 
 /// Returns the id of one start of a Pod's container.
 pub(crate) fn container_id(pod_uid: &str, container: &str, instance: u32) -> String {
-    format!(
-        "{:x}",
-        Sha256::digest(format!("{pod_uid}/{container}/{instance}"))
-    )
+    base16ct::lower::encode_string(&Sha256::digest(format!("{pod_uid}/{container}/{instance}")))
 }
 
 fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {

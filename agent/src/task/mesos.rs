@@ -34,7 +34,7 @@ impl MesosEnvironment {
     pub(crate) fn secret(&self, id: &RunId) -> String {
         // Hash twice to prevent length extension attacks.
         let inner = Sha256::digest(format!("{} {id}", self.key));
-        format!("{:x}", Sha256::digest(inner))
+        base16ct::lower::encode_string(&Sha256::digest(inner))
     }
 
     /// Adds the `MESOS_*` variables to the environment of a Mesos task's run. Of these, a task may

@@ -184,7 +184,7 @@ pub(crate) fn create_dir(path: PathBuf, mode: u32) -> PathBuf {
 fn write_image(layout: &Path, root: &Path, config: &Value) {
     let blobs = create_dir(layout.join("blobs/sha256"), 0o755);
     let blob = |kind: &str, content: &[u8]| {
-        let sum = format!("{:x}", Sha256::digest(content));
+        let sum = base16ct::lower::encode_string(&Sha256::digest(content));
         fs::write(blobs.join(&sum), content).unwrap();
         json!({
             "mediaType": format!("application/vnd.oci.image.{kind}"),

@@ -13,7 +13,7 @@ use kube::{Client, ResourceExt};
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{ClusterConfig, TestCluster, TestError, TestResult, error, members, objects, wait};
 

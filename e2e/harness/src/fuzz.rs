@@ -74,7 +74,7 @@ pub fn feed(name: &str, data: &[u8]) {
 #[cfg(test)]
 pub(crate) fn mutate(input: &[u8], other: &[u8], seed: u64) -> Vec<u8> {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     const WORDS: &[&[u8]] = &[
         b"\0",
         b"\xff",

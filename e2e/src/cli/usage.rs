@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use harness::TestResult;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use usage_history::{
     UsageInterval, UsageKind, UsageQuantities, UsageQuery, UsageSample, UsageScope, UsageSubject,
 };

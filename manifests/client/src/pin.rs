@@ -85,7 +85,7 @@ impl ServerCertVerifier for CaHashVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let is_ours =
-            |der: &&CertificateDer<'_>| format!("{:x}", Sha256::digest(der)) == self.ca_hash;
+            |der: &&CertificateDer<'_>| base16ct::lower::encode_string(&Sha256::digest(der)) == self.ca_hash;
         let ca = intermediates.iter().find(is_ours);
         let ca = ca.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let provider = Arc::clone(&self.provider);

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::edge::condition::unix_ms;
 use crate::edge::files;

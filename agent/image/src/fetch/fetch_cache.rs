@@ -20,7 +20,7 @@ pub(crate) struct FetchCacheRecord {
 /// contain a password.
 pub(crate) fn key(address: &str, digest: Option<&str>) -> String {
     let digest = digest.unwrap_or_default();
-    format!("{:x}", Sha256::digest(format!("{address}\n{digest}")))
+    base16ct::lower::encode_string(&Sha256::digest(format!("{address}\n{digest}")))
 }
 
 /// A cached file.

@@ -271,7 +271,7 @@ fn clients_set(id: &ServicePortId, endpoint: SocketAddrV4, timeout_s: u32) -> St
 }
 
 fn unique_name(prefix: &str, content: &[Expressions]) -> String {
-    let digest = format!("{:x}", Sha256::digest(content.concat().concat()));
+    let digest = base16ct::lower::encode_string(&Sha256::digest(content.concat().concat()));
     format!("{prefix}-{digest:.24}")
 }
 

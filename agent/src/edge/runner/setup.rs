@@ -56,6 +56,7 @@ impl Service {
                 ..self.options.networks.clone()
             },
             address: self.tracker.clone(),
+            program: self.options.supervisor.first().map(Into::into).unwrap_or_default(),
             allocatable: self.resources.clone(),
             detects_gpus: self.options.find_gpus
                 && self
@@ -234,7 +235,7 @@ pub(super) fn open_data_dir(path: &Path) -> Result<(AgentDataDir, AgentInstance)
 /// because agents of different clusters may run on one host under the same name.
 pub(crate) fn cgroup_suffix(data_dir: &Path) -> String {
     let hash = Sha256::digest(data_dir.as_os_str().as_encoded_bytes());
-    format!(".{}", &format!("{hash:x}")[..8])
+    format!(".{}", &base16ct::lower::encode_string(&hash)[..8])
 }
 
 /// Returns what the agent offers when it starts.

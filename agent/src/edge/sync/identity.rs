@@ -56,7 +56,7 @@ pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
     let ca_version = read(&pki.join("authority"))?.unwrap_or_default();
     Ok(Some(AgentIdentity {
         certificate,
-        issuer: issuer.map(|hash| format!("{hash:x}")).unwrap_or_default(),
+        issuer: issuer.map(|hash| base16ct::lower::encode_string(&hash)).unwrap_or_default(),
         ca_version: String::from_utf8_lossy(&ca_version).into_owned(),
         key: PrivateKeyDer::from_pem_slice(&key?).map_err(|e| invalid_pem(&e))?,
         ca: parse_ca_bundle(&ca?)?,

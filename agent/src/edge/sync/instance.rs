@@ -80,7 +80,7 @@ impl AgentInstance {
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         let dir = fs::metadata(root)?;
         let location = format!("{} {} {}", clock::boot_id()?, dir.dev(), dir.ino());
-        let location = format!("{:.16x}", Sha256::digest(location));
+        let location = base16ct::lower::encode_string(&Sha256::digest(location)[..8]);
         // Without the record, the holder's silence decides.
         let record = fs::read(root.join(RECORD_FILE)).unwrap_or_default();
         Ok(Self {

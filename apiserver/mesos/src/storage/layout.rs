@@ -193,7 +193,7 @@ impl StoredValue {
 
 /// Returns 128 bits of a hash in hexadecimal.
 fn short_hash(text: &str) -> String {
-    let mut hash = format!("{:x}", Sha256::digest(text));
+    let mut hash = base16ct::lower::encode_string(&Sha256::digest(text));
     hash.truncate(32);
     hash
 }

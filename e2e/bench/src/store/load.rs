@@ -10,7 +10,7 @@ use harness::grpc::Consistency;
 use harness::measurement::{milliseconds, percentile, to_f64};
 use harness::{TestError, TestResult, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{RngExt, Rng, SeedableRng};
 use tokio::task::JoinSet;
 
 use crate::store::protocol::{MemberEndpoint, StoreBenchClient};
@@ -201,7 +201,7 @@ impl LoadClients {
         let window = start..start + workload.window;
         let mut clients = JoinSet::new();
         for client in &self.0 {
-            let rng = StdRng::from_os_rng();
+            let rng = rand::make_rng::<StdRng>();
             clients.spawn(run_client(client.clone(), workload.op, rng, window.clone()));
         }
         tokio::time::sleep_until(window.start.into()).await;
@@ -224,7 +224,7 @@ impl LoadClients {
         let next = Arc::new(AtomicU64::new(0));
         let mut clients = JoinSet::new();
         for client in &self.0 {
-            let rng = StdRng::from_os_rng();
+            let rng = rand::make_rng::<StdRng>();
             clients.spawn(run_fill_client(
                 client.clone(),
                 rng,

@@ -10,7 +10,7 @@ use manifests::kinds::agent::DRAINED;
 use manifests::kinds::{Agent, Reservation, Task};
 use manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::{RECOVERY_TIMEOUT, journal, read_lines};

@@ -18,7 +18,7 @@ use kube::{Client, ResourceExt};
 use manifests::kinds::{Task, Volume};
 use manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::task::JoinSet;
 

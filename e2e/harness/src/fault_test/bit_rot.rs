@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use store::{
     Options as StoreOptions, ReplicatedStore, Service, StartError, StoreBootstrap, StoreLimits,
     Txn, TxnError, TxnOp,

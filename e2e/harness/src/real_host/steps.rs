@@ -18,7 +18,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
-use rand::Rng;
+use rand::RngExt;
 
 use super::neighbour::{self, RECORDS_PORT};
 use super::{HostCampaign, TIMEOUT, output, until};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use harness::{TestError, TestResult};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use usage_history::{INTERVAL_S, Options, UsageKind, UsageWorker, directory_bytes};
 
 use super::{DAY_S, POOLS, START_S, SyntheticCluster, query};

@@ -12,7 +12,7 @@ use harness::{TestCluster, TestResult};
 use libtest_mimic::Trial;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::runner::KubectlRunner;

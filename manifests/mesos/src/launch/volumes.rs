@@ -117,7 +117,7 @@ impl SpecDraft {
     /// task may also inherit the secrets of its executor.
     pub(super) fn add_inline_secret(&mut self, key: &str, base64: String) -> String {
         let secrets = &mut self.container.inline_secrets;
-        let digest = format!("{:x}", Sha256::digest(format!("{key} {base64}")));
+        let digest = base16ct::lower::encode_string(&Sha256::digest(format!("{key} {base64}")));
         let name = format!("mesos-inline-{}", &digest[..16]);
         secrets.insert(name.clone(), [(key.to_owned(), base64)].into());
         name

@@ -165,7 +165,7 @@ impl CsiVolumes {
         if key.starts_with(INLINE_PREFIX)
             && let Some(source) = access.volume.csi.as_mut()
         {
-            source.volume_handle = format!("csi-{:x}", Sha256::digest(key));
+            source.volume_handle = format!("csi-{:x}", base16ct::HexDisplay(&Sha256::digest(key)));
         }
         Ok((access, response))
     }

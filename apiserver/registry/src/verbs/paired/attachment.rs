@@ -151,7 +151,7 @@ fn attachment_key(name: &str) -> Bytes {
 /// Returns the name of a volume's VolumeAttachment if it can have only one, and the name of the one
 /// for `agent` otherwise. The first is a prefix of the second.
 fn attachment_names(source: &CSIPersistentVolumeSource, agent: &str) -> [String; 2] {
-    let hash = |text: &str| format!("{:x}", Sha256::digest(text))[..32].to_owned();
+    let hash = |text: &str| base16ct::lower::encode_string(&Sha256::digest(text))[..32].to_owned();
     let volume = hash(&format!("{}/{}", source.driver, source.volume_handle));
     [
         format!("csi-{volume}"),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::Method;
 use http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{CONNECTION_WINDOW, Event, Http2ClientSession, STREAM_WINDOW};
 use crate::api::http2_client::{BenchRequest, JSON};

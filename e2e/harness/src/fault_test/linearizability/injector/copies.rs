@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use apiserver::VoterCount;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use store::{Txn, TxnOp};
 
