@@ -29,8 +29,7 @@ SKIPPED_JOBS, JOBS, SPEEDUP = 750, 300, 600
 BOUND_S = 10
 RATE_JOBS, RUNS = 2000, 3
 # Slurm's intervals of 60 s and 30 s are shorter than a second when scaled, so they are at their minimum.
-DAEMONS_CONF = """ClusterName=compare
-AuthType=auth/none
+DAEMONS_CONF = """AuthType=auth/none
 CredType=cred/none
 ProctrackType=proctrack/pgid
 MpiDefault=none
@@ -45,7 +44,8 @@ SelectTypeParameters=CR_CPU
 SchedulerType=sched/backfill
 SchedulerParameters=sched_interval=1,bf_interval=1,bf_resolution=1,batch_sched_delay=0,sched_min_interval=2
 """
-SLURM_CONF = f"""{DAEMONS_CONF}SlurmctldHost=localhost(10.0.0.1)
+SLURM_CONF = f"""{DAEMONS_CONF}ClusterName=compare
+SlurmctldHost=localhost(10.0.0.1)
 MaxArraySize={RATE_JOBS + 1}
 NodeName=host[1-{HOSTS}] NodeAddr=10.0.0.1[1-{HOSTS}] CPUs={HOST_CPUS}
 PartitionName=all Nodes=ALL Default=YES

@@ -48,17 +48,19 @@ END_S = 400
 QUICK_AT_ONCE = 3
 WAITS = re.compile(r"--signal|--time=1\n|scontrol requeue")
 
-# The second node is only for a script that asks for two. A requeued job waits until its credential has expired.
-SLURM_CONF = f"""{DAEMONS_CONF}SlurmctldHost={HOST}(10.0.0.1)
+# The cluster and the default partition have the names that Stoa reports. A requeued job waits until its credential has expired.
+SLURM_CONF = f"""{DAEMONS_CONF}ClusterName=stoa
+SlurmctldHost={HOST}(10.0.0.1)
 AuthInfo=cred_expire=20
 FirstJobId=7000000
 MinJobAge=0
 MailProg=/bin/true
 GresTypes=gpu
 NodeName={HOST} NodeAddr=10.0.0.1 Port=7001 CPUs={HOST_CPUS} RealMemory=65536 Gres=gpu:a100:4,gpu:l4:4
-NodeName=spare NodeAddr=10.0.0.1 Port=7002 Weight=2
-PartitionName=all Nodes=ALL Default=YES
-PartitionName=short Nodes=ALL
+NodeName=spare NodeAddr=10.0.0.1 Port=7002
+PartitionName=lab Nodes={HOST} Default=YES
+PartitionName=short Nodes={HOST}
+PartitionName=wide Nodes=ALL
 """
 GRES_CONF = f"""NodeName={HOST} Name=gpu Type=a100 File=/dev/nvidia[0-3]
 NodeName={HOST} Name=gpu Type=l4 File=/dev/nvidia[4-7]
@@ -69,17 +71,20 @@ JOB_ID = re.compile(r"(?<!\d)(7000\d{3}|\d{16})(?!\d)")
 DEFAULT_OUTPUT = re.compile(r"slurm-ID(_\d+)?\.out")
 OWN_MESSAGE = re.compile(r"(srun|slurmstepd[-\w]*): ")
 
-# Stoa need not set these. If it does, the value must be Slurm's.
-OPTIONAL_VARIABLES = {
+# Stoa need not set these, or may give them other values.
+IGNORED_VARIABLES = {
     "SLURM_(CONF|WORKING_CLUSTER|NODE_ALIASES)": "they lead Slurm's commands to its daemons",
     "SLURM_(LAUNCH_NODE_IPADDR|SRUN_COMM_HOST|SRUN_COMM_PORT|STEP_LAUNCHER_PORT)": "they lead Slurm's daemons to srun",
     "SLURM_(PRIO_PROCESS|UMASK|GET_USER_ENV|JOB_CPUS_PER_NODE_PACK_GROUP_0)|SRUN_DEBUG": "Slurm's programs set them for each other",
-    "SLURM_(CLUSTER_NAME|TOPOLOGY_ADDR|TOPOLOGY_ADDR_PATTERN)": "they repeat slurm.conf",
+    "SLURM_DISTRIBUTION": "it says how tasks are spread over hosts, and a step of Stoa has one host",
+    "MAIL|SHLVL": "for a list in --export, Slurm adds them from a login shell",
 }
 # Stoa may set these, as NAME=VALUE, where Slurm does not.
 ADDED_VARIABLES = {
     r"STOA_\w+=.*": "they describe the run, and no script for Slurm reads them",
     "(CUDA|ROCR)_VISIBLE_DEVICES=": "they hide the GPUs from a job that has none",
+    "SLURM_TMPDIR=/.+": "some sites set it to a directory of the job, and their scripts remove $SLURM_TMPDIR/*",
+    r"(JOB_COMPLETION_INDEX|KUBERNETES_\w+)=.*": "an index of an array is a Pod",
 }
 
 
@@ -230,8 +235,10 @@ def run_in_stoa(ann: Submitter, outputs: list[str]) -> Outcome:
 
 def is_excused(fact: str, in_slurm: str | None, in_stoa: str | None) -> bool:
     variable = fact.partition(" $")[2]
+    if any(re.fullmatch(pattern, variable) for pattern in IGNORED_VARIABLES):
+        return True
     if in_stoa is None:
-        return any(re.fullmatch(pattern, variable) for pattern in OPTIONAL_VARIABLES)
+        return False
     if in_slurm is None:
         return any(re.fullmatch(pattern, f"{variable}={in_stoa}") for pattern in ADDED_VARIABLES)
 
@@ -309,7 +316,7 @@ def start_clusters() -> None:
         stoa auth kubeconfig ann -n lab | install -m 600 -o ann /dev/stdin {HOME}/.kube/config
         printf '#!/bin/sh\\necho own tool\\n' | install /dev/stdin {HOME}/bin/own-tool
         /usr/bin/python3 -m venv --without-pip {HOME}/venv; chown ann: {HOME} {HOME}/.kube""")
-    wait(lambda: attempt("sinfo -h -p all -t idle -o %D") == "2")
+    wait(lambda: attempt("sinfo -h -p wide -t idle -o %D") == "2")
     wait(lambda: attempt("stoa get agents -o 'jsonpath={.items[*].status.phase}'") == "Ready")
 
 

@@ -1,0 +1,4 @@
+#!/bin/bash -e
+# Under Slurm: FAILED
+false
+touch continued

@@ -1,0 +1,3 @@
+#SBATCH --ntasks=1
+# Under Slurm: REFUSED
+touch ran

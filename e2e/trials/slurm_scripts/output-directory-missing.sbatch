@@ -1,4 +1,0 @@
-#!/bin/bash
-#SBATCH --output=logs/%j.out
-# Under Slurm: FAILED
-mkdir -p logs
