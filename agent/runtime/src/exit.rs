@@ -142,8 +142,7 @@ impl ToleratedInterruptions {
     #[must_use]
     pub fn of(spec: &TaskSpec) -> Self {
         Self {
-            // Kubernetes judges a container by its exit code alone.
-            oom_kill: spec.expect_oom_kills || spec.is_ordinary_pod(),
+            oom_kill: spec.expect_oom_kills,
             // A Mesos executor has no result of its own, and a request is its normal way to end.
             stop_request: spec
                 .mesos

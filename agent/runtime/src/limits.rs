@@ -39,6 +39,9 @@ pub struct CgroupLimits {
     /// Whether an OOM kill ends all processes in the cgroup. Only cgroup v2 can do that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub oom_group: bool,
+    /// Whether the task copes with OOM kills, so that none of its cgroups gets `oom_group`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expects_oom_kills: bool,
     /// Whether each container gets a child cgroup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub per_container: bool,
@@ -81,7 +84,7 @@ impl CgroupLimits {
         Self {
             cpu_limit: own.cpu_limit.or(self.cpu_limit),
             memory_bytes: own.memory_bytes.or(self.memory_bytes),
-            oom_group: true,
+            oom_group: !self.expects_oom_kills,
             per_container: false,
             ..own
         }
@@ -384,6 +387,22 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn an_expected_oom_kill_spares_the_rest_of_a_container() {
+        let none = Resources::default();
+        let kills_all = |expects_oom_kills| {
+            let pod = CgroupLimits {
+                expects_oom_kills,
+                ..CgroupLimits::for_pod(&none, &none)
+            };
+            let container = pod.for_container(&none, &none);
+            let files = settings(CgroupController::Memory, CgroupVersion::V2, &container);
+            files.contains(&required("memory.oom.group", "1".to_owned()))
+        };
+        assert!(kills_all(false));
+        assert!(!kills_all(true));
     }
 
     #[test]

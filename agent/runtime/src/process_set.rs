@@ -134,6 +134,15 @@ impl ProcessSet {
         self.slots[index].instance.is_unhealthy
     }
 
+    /// Whether a container starts again if its current instance exits with 0.
+    pub(crate) fn restarts_after_success(&self, index: usize) -> bool {
+        self.slots[index].restart_scope(0).is_some()
+    }
+
+    pub(crate) fn role(&self, index: usize) -> ContainerRole {
+        self.slots[index].role()
+    }
+
     /// Whether a container starts in its turn, as soon as the agent has pulled its image.
     pub(crate) fn awaits_pull(&self, index: usize) -> bool {
         let slot = &self.slots[index];

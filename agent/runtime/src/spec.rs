@@ -258,6 +258,7 @@ impl RunSpec {
             Some(_) => CgroupLimits::for_pod(&request, &limits),
             None => CgroupLimits::new(&request, &limits, pids_max),
         };
+        spec.limits.expects_oom_kills = task.spec.expect_oom_kills;
         spec.limits.is_idle = task
             .status
             .as_ref()

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use super::image_host::{ImageHost, pod};
-use super::pod_host::await_file;
+use super::pod_host::{await_file, process};
 use super::service::supervisor_pid;
 use super::test_host::TestHost;
 use super::wait::until_true;
@@ -187,6 +187,18 @@ pub(crate) fn an_oom_kill_is_blamed_on_the_limit_that_caused_it() {
     assert_eq!(reason("own"), "MemoryLimit");
     host.groups.limit_all(16 << 20);
     assert_eq!(reason("host"), "MachineOutOfMemory");
+}
+
+/// Needs a host that lets a test limit memory.
+pub(crate) fn a_restart_makes_up_for_an_oom_kill() {
+    let host = TestHost::started();
+    let script = "mkdir once || exit 0; x=x; while :; do x=$x$x; done";
+    let main = process("main", script, limited(&json!({"memory": "32Mi"})));
+    host.start_pod("OnFailure", json!({"containers": [main]}));
+
+    assert_eq!(host.until_state("p", "Finished")["reason"], Value::Null);
+    let last = &host.container_status("main")["lastState"]["terminated"];
+    assert_eq!(last["reason"], "OOMKilled");
 }
 
 /// Whether a supervisor has both eventfds, and waits again.

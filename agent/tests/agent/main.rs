@@ -313,7 +313,10 @@ fn trials() -> Vec<Trial> {
         service::memory_beyond_the_limit_fails_the_task_for_that_reason,
     ));
     trials.extend(supported_trials! { cgroups::can_limit_memory();
-        limits { an_oom_kill_is_blamed_on_the_limit_that_caused_it }
+        limits {
+            an_oom_kill_is_blamed_on_the_limit_that_caused_it
+            a_restart_makes_up_for_an_oom_kill
+        }
     });
     trials.extend(supported_trials! { power_cut::can_mount_images();
         power_cut {

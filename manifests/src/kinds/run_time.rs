@@ -139,9 +139,8 @@ impl RunTerms {
 }
 
 impl TaskSpec {
-    /// Whether the task runs a Pod that is no index of an array, and so follows Kubernetes' rules.
-    #[must_use]
-    pub fn is_ordinary_pod(&self) -> bool {
+    /// Whether the task runs a Pod that is no index of an array, and so has Kubernetes' deadline.
+    fn is_ordinary_pod(&self) -> bool {
         self.pod.as_ref().is_some_and(|pod| !pod.array)
     }
 

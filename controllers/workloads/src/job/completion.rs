@@ -56,11 +56,18 @@ pub(super) fn outcome(
     deadline: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<JobOutcome> {
+    let recorded =
+        recorded(job, "SuccessCriteriaMet", true).or_else(|| recorded(job, "FailureTarget", false));
+    if recorded.is_some() {
+        return recorded;
+    }
+    let is_cancelled = JobCancellation::of(&job.metadata) == JobCancellation::All;
+    if is_cancelled && reached_completions(progress).is_none() {
+        return cancellation(progress);
+    }
+
     let is_late = deadline.is_some_and(|deadline| deadline <= now);
-    recorded(job, "SuccessCriteriaMet", true)
-        .or_else(|| recorded(job, "FailureTarget", false))
-        .or_else(|| cancellation(job, progress))
-        .or_else(|| failure(progress, is_late))
+    failure(progress, is_late)
         .or_else(|| match_success_policy(progress))
         .or_else(|| reached_completions(progress))
 }
@@ -77,15 +84,11 @@ fn recorded(job: &Job, type_: &str, is_success: bool) -> Option<JobOutcome> {
     ))
 }
 
-fn cancellation(job: &Job, progress: &JobProgress<'_>) -> Option<JobOutcome> {
-    if JobCancellation::of(&job.metadata) != JobCancellation::All
-        || reached_completions(progress).is_some()
-    {
-        return None;
-    }
-    // An outcome ends the counting. An array waits for the result of each index that it stops, so that a
+fn cancellation(progress: &JobProgress<'_>) -> Option<JobOutcome> {
+    // An outcome ends the counting. The Job waits for the result of each index that it stops, so that a
     // rerun repeats none that had succeeded.
-    if progress.is_array && !(progress.active.is_empty() && progress.terminating.is_empty()) {
+    let has_live_pods = !(progress.active.is_empty() && progress.terminating.is_empty());
+    if progress.has_index_results() && has_live_pods {
         return None;
     }
     Some(JobOutcome::new(

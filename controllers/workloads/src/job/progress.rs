@@ -153,10 +153,15 @@ impl<'a> JobProgress<'a> {
             .union(&self.cancelled_indexes.without(&spared));
     }
 
-    /// Whether the Pod still counts after the controller has deleted it. Only in an array does
-    /// `Succeeded` mean that the signal came too late.
+    /// Whether each index has a result of its own, and so can be cancelled.
+    pub(super) const fn has_index_results(&self) -> bool {
+        self.spec.backoff_limit_per_index.is_some()
+    }
+
+    /// Whether the Pod still counts after the controller has deleted it. `Succeeded` then means that
+    /// the signal came too late.
     pub(super) fn counts_when_deleted(&self, pod: &CachedPod) -> bool {
-        self.is_array
+        self.has_index_results()
             && self
                 .index(pod)
                 .is_some_and(|index| self.cancelled_indexes.contains(index))

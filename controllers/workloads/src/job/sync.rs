@@ -248,7 +248,7 @@ impl<'a> JobSync<'a> {
     /// Returns one entry for each Pod whose backoff is over, with its index if the Job has indexes.
     fn due_indexes(&mut self, present: &[&CachedPod], count: usize) -> Vec<Option<i32>> {
         let progress = self.progress;
-        let is_per_index = progress.spec.backoff_limit_per_index.is_some();
+        let is_per_index = progress.has_index_results();
         let started = self.status.start_time.as_ref().map(|at| at.0);
         let rerun_at = self.job.annotation(RERUN_ANNOTATION).and(started);
         let cache = self.context.cache;

@@ -15,7 +15,7 @@ pub(super) enum LaunchMethod {
     Offer,
     Group,
     Array,
-    /// An ordinary Job, which keeps Kubernetes' result.
+    /// An ordinary Job. It replaces only Pods that have stopped, so it always sees their phase.
     Job,
     Mesos,
     /// A Mesos task in a default executor.
@@ -82,8 +82,7 @@ impl InterruptionCase {
             }
             StopMethod::ExecutorLoss => self.launch == LaunchMethod::MesosGroup,
             StopMethod::TimeLimit => can_be_timed,
-            // Kubernetes restarts or completes the container of an ordinary Pod, and stops no run.
-            StopMethod::Probe => can_be_timed && has_manifest && self.launch != LaunchMethod::Job,
+            StopMethod::Probe => can_be_timed && has_manifest,
             StopMethod::DiskLimit => can_be_timed && has_manifest && !self.is_mesos(),
             StopMethod::OomKill => has_code,
             StopMethod::ExpectedOomKill => has_code && !self.is_mesos(),
@@ -152,24 +151,14 @@ impl InterruptionCase {
             StopMethod::ExecutorLoss => (Failed, "ExecutorTerminated"),
             // On cgroup v2, the kernel kills all processes of a Pod's container.
             StopMethod::ExpectedOomKill if exit_code == Some(0) => (Finished, "OOMKilled"),
-            StopMethod::OomKill if exit_code == Some(0) && self.launch == LaunchMethod::Job => {
-                (Finished, "OOMKilled")
-            }
             StopMethod::OomKill | StopMethod::ExpectedOomKill => (Failed, "MemoryLimit"),
         };
         (state, Some(reason))
     }
 
     /// Whether the Task, group or Job succeeds, given its first run.
-    pub(super) fn succeeds(&self, state: TaskState, exit_code: Option<i32>) -> bool {
+    pub(super) fn succeeds(&self, state: TaskState) -> bool {
         let is_ordinary_job = self.launch == LaunchMethod::Job;
-        let deletes_pod = matches!(
-            self.stop,
-            StopMethod::Preemption | StopMethod::Drain | StopMethod::PodEviction
-        );
-        if is_ordinary_job && deletes_pod {
-            return exit_code == Some(0);
-        }
         // As at its deadline, an ordinary Job fails without waiting for the results of its Pods.
         let has_failed_at_once = is_ordinary_job && self.stop == StopMethod::Cancellation;
         // The result is that of an earlier spec.

@@ -49,7 +49,7 @@ pub(super) async fn all(
             && run.state == TaskState::Killed;
         assert!(run.state == state || was_seen_stopping, "{case:?} {run:?}");
 
-        let succeeds = case.succeeds(state, run.exit_code);
+        let succeeds = case.succeeds(state);
         assert_eq!(is_dependency_met(&tasks, case).await?, succeeds, "{case:?}");
         if case.is_mesos() {
             assert_eq!(

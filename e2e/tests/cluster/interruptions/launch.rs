@@ -172,7 +172,9 @@ async fn job(cluster: &TestCluster, case: &InterruptionCase) -> TestResult<Value
     }
     if case.launch == LaunchMethod::Job {
         container["env"] = json!([]);
-        let template = json!({"spec": template["spec"]});
+        let expects_kills = (case.stop == StopMethod::ExpectedOomKill).to_string();
+        let metadata = json!({"annotations": {"stoa.dev/expect-oom-kills": expects_kills}});
+        let template = json!({"metadata": metadata, "spec": template["spec"]});
         job["spec"] =
             json!({"template": template, "backoffLimit": 0, "podReplacementPolicy": "Failed"});
     }

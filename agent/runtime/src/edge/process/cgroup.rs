@@ -465,6 +465,7 @@ mod tests {
         few_devices: false,
         denies_devices: false,
         oom_group: false,
+        expects_oom_kills: false,
         per_container: false,
     };
 

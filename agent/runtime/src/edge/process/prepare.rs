@@ -40,7 +40,8 @@ pub fn prepare(
     // cgroup, in which an OOM kill of the whole group would end the other containers too.
     spec.limits.few_devices = is_guarded && !spec.limits.per_container;
     let containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
-    spec.limits.oom_group = spec.limits.few_devices && containers.count() == 1;
+    spec.limits.oom_group =
+        spec.limits.few_devices && containers.count() == 1 && !spec.limits.expects_oom_kills;
     spec.limits.denies_devices = !spec.host_gpus.is_empty() && !spec.limits.per_container;
     if spec.container_spec.is_none() {
         let mut env = std::mem::take(&mut spec.env);

@@ -83,7 +83,7 @@ pub(super) struct SupervisedRun<'a> {
     /// When to start `oom_watch`.
     oom_watch_at_ms: Option<u64>,
     pub(super) oom_watch: Option<OomWatch>,
-    /// Whether any container has had an OOM kill.
+    /// Whether a container has had an OOM kill that a success of the run would hide.
     pub(super) has_oom_kill: bool,
     /// Whether a stop from outside began before the run had its result.
     pub(super) was_stopped: bool,

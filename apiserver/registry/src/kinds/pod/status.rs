@@ -7,9 +7,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
-use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState};
+use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState, is_success};
 use manifests::ports;
-use manifests::workload::is_array_pod;
 
 use super::{containers, is_sidecar, resources};
 use crate::kinds::{node, quantity};
@@ -282,18 +281,15 @@ fn set_phase(status: &mut PodStatus, metadata: &ObjectMeta, spec: &PodSpec, run:
     }
     let main = status.container_statuses.as_deref().unwrap_or_default();
     let reason = run.reason.as_deref().unwrap_or_default();
-    // In Kubernetes, a Pod whose containers exit with 0 on SIGTERM has succeeded. An index that has
-    // only saved a checkpoint must not complete its array, so it takes the result of its Task.
-    let is_interrupted = if is_array_pod(metadata, spec) {
-        // An agent up to release 0.4.0 reports Finished with this reason.
-        run.state != TaskState::Finished || reason == KILL_REQUESTED
-    } else {
-        POD_REASONS.contains(&reason)
-    };
+    // A Pod takes the result of its run, so one that has only saved a checkpoint completes no Job. For
+    // any other Pod, such as a replica in a rollout, Kubernetes counts a clean exit on deletion as a
+    // success. Nothing starts because of that: dependants read the Task.
+    let is_deleted = run.state == TaskState::Killed && !POD_REASONS.contains(&reason);
+    let may_succeed = is_success(run.state) || (is_deleted && !belongs_to_job(metadata));
     let phase = if !run.state.is_terminal() {
         let has_begun = uninitialized(status, spec).is_empty() && main.iter().all(has_started);
         if has_begun { "Running" } else { "Pending" }
-    } else if main.iter().all(has_succeeded) && !is_interrupted {
+    } else if may_succeed && main.iter().all(has_succeeded) {
         "Succeeded"
     } else {
         // The failure of a container is reported in that container's state.
@@ -307,6 +303,11 @@ fn set_phase(status: &mut PodStatus, metadata: &ObjectMeta, spec: &PodSpec, run:
         "Failed"
     };
     status.phase = Some(phase.to_owned());
+}
+
+fn belongs_to_job(metadata: &ObjectMeta) -> bool {
+    let mut owners = metadata.owner_references.iter().flatten();
+    owners.any(|owner| owner.api_version == "batch/v1" && owner.kind == "Job")
 }
 
 /// Returns the names of the init containers that the main containers wait for.
@@ -500,5 +501,49 @@ mod tests {
             [Some(0), Some(137), Some(137)]
         );
         assert_eq!(exit_codes(&none, AGENT_STOPPED, &none), [None; 2]);
+    }
+
+    /// Returns the phase and the reason of a Pod whose container has exited with 0.
+    fn result(owner: Option<&str>, state: &str, reason: Option<&str>) -> String {
+        let owners = owner.map(|owner| {
+            let (api_version, kind) = owner.rsplit_once('/').unwrap();
+            json!([{"apiVersion": api_version, "kind": kind, "name": "o", "uid": "u"}])
+        });
+        let spec = json!({"containers": [{"name": "a"}]});
+        let pod = json!({"metadata": {"ownerReferences": owners}, "spec": spec});
+        let pod: Pod = from_value(pod).unwrap();
+        let task: TaskSpec = from_value(json!({"agent": "a1"})).unwrap();
+        let containers = json!([{"name": "a", "state": {"terminated": {"exitCode": 0}}}]);
+        let run = json!({"state": state, "reason": reason, "containers": containers});
+        let run: TaskStatus = from_value(run).unwrap();
+
+        let status = derive(&pod, (&task, &run), &|| None, Timestamp::UNIX_EPOCH);
+        Vec::from_iter(status.phase.into_iter().chain(status.reason)).join(" ")
+    }
+
+    #[test]
+    fn a_pod_takes_the_result_of_its_run() {
+        for owner in [Some("batch/v1/Job"), Some("apps/v1/ReplicaSet"), None] {
+            assert_eq!(result(owner, "Finished", None), "Succeeded");
+            assert_eq!(result(owner, "Finished", Some("OOMKilled")), "Succeeded");
+            for (state, reason) in [
+                ("Failed", "MemoryLimit"),
+                ("Failed", "DeadlineExceeded"),
+                ("Failed", "Evicted"),
+                ("Failed", AGENT_REBOOTED),
+                ("Killed", AGENT_STOPPED),
+            ] {
+                let expected = format!("Failed {reason}");
+                assert_eq!(result(owner, state, Some(reason)), expected, "{owner:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_clean_exit_on_deletion_is_no_success_in_a_job() {
+        let deleted = |owner| result(owner, "Killed", Some(KILL_REQUESTED));
+        assert_eq!(deleted(Some("batch/v1/Job")), "Failed KillRequested");
+        assert_eq!(deleted(Some("apps/v1/ReplicaSet")), "Succeeded");
+        assert_eq!(deleted(None), "Succeeded");
     }
 }

@@ -86,7 +86,6 @@ fn a_counted_pod_is_still_released_when_its_labels_change() {
 #[test]
 fn a_cancellation_first_deletes_the_pods_that_cannot_change_meanwhile() {
     let mut job = indexed(9, 9, &json!({ "backoffLimitPerIndex": 0 }));
-    job.job["spec"]["template"]["metadata"]["annotations"] = json!({ "stoa.dev/array": "true" });
     job.settle();
     job.pod("j-0-")["status"] = json!({ "phase": "Running", "startTime": job.inner.now });
     job.settle();
@@ -104,4 +103,24 @@ fn a_cancellation_first_deletes_the_pods_that_cannot_change_meanwhile() {
 
     job.settle();
     assert_eq!(job.counts()[..2], [0, 1]);
+}
+
+#[test]
+fn a_cancelled_index_keeps_a_success_from_before_the_signal() {
+    for policy in ["Failed", "TerminatingOrFailed"] {
+        let more = json!({ "backoffLimitPerIndex": 0, "podReplacementPolicy": policy });
+        let mut job = indexed(2, 2, &more);
+        job.settle();
+        job.start_all();
+        job.job["metadata"]["annotations"] =
+            json!({ JobCancellation::ANNOTATION: JobCancellation::ALL });
+        job.settle();
+        job.exit("j-0-", 0);
+        job.exit("j-1-", 143);
+
+        assert_eq!(job.conditions()[1], "Failed=Cancelled", "{policy}");
+        // The other policy has given the Pod up before it stopped.
+        let completed = (policy == "Failed").then_some("0");
+        assert_eq!(job.job["status"]["completedIndexes"].as_str(), completed);
+    }
 }

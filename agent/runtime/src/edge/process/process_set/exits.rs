@@ -7,6 +7,7 @@ use rustix::process::{Signal, kill_process_group};
 use super::SupervisedRun;
 use super::results::SYNC_FAILED_CODE;
 use super::stdio::ContainerStdio;
+use crate::container_spec::ContainerRole;
 use crate::edge::kernel::clock;
 use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
@@ -34,8 +35,9 @@ impl SupervisedRun<'_> {
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
         }
         let termination = process.termination(status);
-        let is_ordinary_pod = self.spec.pod().is_some_and(|pod| !pod.array);
-        let is_unhealthy = self.lifecycle.is_unhealthy(index) && !is_ordinary_pod;
+        // A Pod's container that starts again decides no result, so it keeps its code as under a kubelet.
+        let keeps_code = self.spec.pod().is_some() && self.lifecycle.restarts_after_success(index);
+        let is_unhealthy = self.lifecycle.is_unhealthy(index) && !keeps_code;
         let termination = if !self.has_plans {
             termination.diagnosed(&container.plan)
         } else if (fs::remove_file(self.dir.failure_marker(&container.plan.name)).is_ok()
@@ -67,7 +69,7 @@ impl SupervisedRun<'_> {
         if self.has_plans {
             let is_oom = container.release_cgroups(&mut self.oom_kills, self.oom_watch.as_ref());
             container.record.out_of_memory = is_oom;
-            self.has_oom_kill |= is_oom;
+            self.has_oom_kill |= is_oom && hides_oom_kill(self.lifecycle.role(index), &termination);
         }
         self.end_instance(index);
         let container = &mut self.containers[index];
@@ -86,5 +88,15 @@ impl SupervisedRun<'_> {
             }
         }
         container.termination = Some(termination);
+    }
+}
+
+/// Whether an OOM kill in a container that has ended in this way casts doubt on a success of its run.
+fn hides_oom_kill(role: ContainerRole, termination: &ContainerTermination) -> bool {
+    match role {
+        // After a failure, either the run fails, or a restart does the container's work again.
+        ContainerRole::Init | ContainerRole::Main => termination.is_success(),
+        ContainerRole::Sidecar => true,
+        ContainerRole::Ephemeral => false,
     }
 }
