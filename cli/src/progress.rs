@@ -27,7 +27,9 @@ use why::workload::{WorkloadPhase, WorkloadView};
 use crate::ambient::now_ms;
 use crate::cluster::ClusterConnection;
 use crate::output::Grid;
+use crate::wait::blocked::is_never_met;
 
+use dependants::BlockedDependant;
 use feed::ProgressUpdate;
 pub(crate) use screen::Screen;
 pub(crate) use tracker::{Event, FailedWorkload, ProgressTarget, ProgressTracker, TrackedKey};
@@ -207,6 +209,7 @@ impl ProgressDisplay {
     /// Handles the next update or tick. Returns true once every task and workload has reached a final state.
     /// Cancel-safe.
     pub(crate) async fn step(&mut self) -> bool {
+        let mut is_tick = false;
         tokio::select! {
             update = self.updates.recv() => if let Some(update) = update {
                 self.handle_update(update);
@@ -216,9 +219,12 @@ impl ProgressDisplay {
                 self.screen.print(&lines);
                 self.explain_delay();
                 self.draw();
+                is_tick = true;
             }
         }
-        let done = self.is_done();
+        // Blocked dependants cost requests, which must not hold up the updates of a busy namespace.
+        let is_due = is_tick || self.has_all_results() && self.blocked().is_empty();
+        let done = is_due && self.is_done().await;
         if done {
             self.screen.clear();
         }
@@ -226,8 +232,25 @@ impl ProgressDisplay {
     }
 
     /// Returns true if every task and workload has reached a final state.
-    pub(crate) fn is_done(&self) -> bool {
+    pub(crate) async fn is_done(&self) -> bool {
+        if !self.has_all_results() {
+            return false;
+        }
+        for one in dependants::first_of_chains(&self.blocked()) {
+            let check = is_never_met(&self.clusters[0], &one.namespace, &one.dependency);
+            if !Box::pin(check).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn has_all_results(&self) -> bool {
         self.tracker.is_done() && self.workloads.is_done()
+    }
+
+    fn blocked(&self) -> Vec<BlockedDependant> {
+        Vec::from_iter(self.tracker.blocked().chain(self.workloads.blocked()))
     }
 
     /// Prints a message above the live display.
@@ -243,8 +266,7 @@ impl ProgressDisplay {
     /// Returns the tasks, groups and workloads that failed.
     pub(crate) fn failures(&self) -> Vec<FailedWorkload> {
         let tasks = self.tracker.failures().into_iter();
-        let blocked = self.tracker.blocked().chain(self.workloads.blocked());
-        let blocked = dependants::failures(&Vec::from_iter(blocked));
+        let blocked = dependants::failures(&self.blocked());
         tasks
             .chain(self.workloads.failures())
             .chain(blocked)
@@ -254,6 +276,11 @@ impl ProgressDisplay {
 
     /// Returns a status line for each unfinished task and workload.
     pub(crate) fn unfinished(&self) -> Vec<String> {
+        if self.has_all_results() {
+            let line =
+                |one: BlockedDependant| format!("{} waits for a step that runs again", one.subject);
+            return self.blocked().into_iter().map(line).collect();
+        }
         let tasks = self.tracker.unfinished().into_iter();
         tasks.chain(self.workloads.unfinished()).collect()
     }

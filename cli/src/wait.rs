@@ -1,12 +1,16 @@
 //! Waits until an object meets a goal. All commands share this.
 
+pub(crate) mod blocked;
+
 mod goal;
 
 mod timeout;
 
 use client::ListWatchUpdate;
+use manifests::dependency::{WorkKind, WorkRef};
 use serde_json::Value;
 use tokio::time::Instant;
+use why::UnmetDependency;
 use why::explain::deletion::blockers;
 
 use crate::cluster::{ClusterConnection, JSON, with_query};
@@ -36,7 +40,12 @@ pub(crate) async fn until(
         namespace_flag: cluster.namespace_flag(&target.namespace),
     };
     if let Some(outcome) = wait.outcome(last.as_ref(), false) {
-        return outcome;
+        let Some(unmet) = wait.blocking_dependency(last.as_ref()) else {
+            return outcome;
+        };
+        if Box::pin(blocked::is_never_met(cluster, &target.namespace, &unmet)).await {
+            return outcome;
+        }
     }
     let ended = if Instant::now() < deadline {
         let follow = wait.follow(cluster, &mut last);
@@ -73,9 +82,33 @@ impl ObjectWait<'_> {
                 ListWatchUpdate::Deleted(_) => *last = None,
                 ListWatchUpdate::Synced(_) => listed = true,
             }
-            if listed && let Some(outcome) = self.outcome(last.as_ref(), existed) {
+            if listed
+                && let Some(outcome) = self.outcome(last.as_ref(), existed)
+                && self.is_final(cluster, last.as_ref()).await
+            {
                 return outcome;
             }
+        }
+    }
+
+    /// Whether the outcome for this version of the object holds. If not, a newer version follows.
+    async fn is_final(&self, cluster: &ClusterConnection, object: Option<&Value>) -> bool {
+        if self.blocking_dependency(object).is_none() {
+            return true;
+        }
+        let target = self.target;
+        let reference = format!("{}/{}", target.kind.singular, target.name);
+        let Ok(work) = WorkRef::parse(&reference, WorkKind::Task) else {
+            return true;
+        };
+        Box::pin(blocked::stays_blocked(cluster, &target.namespace, &work)).await
+    }
+
+    /// Returns the dependency because of which the object's status says that it cannot meet the goal.
+    fn blocking_dependency(&self, object: Option<&Value>) -> Option<UnmetDependency> {
+        match self.goal.evaluate(&self.target.kind.kind, object?) {
+            GoalStatus::Unsatisfiable(FinalResult::Blocked(unmet)) => Some(unmet),
+            GoalStatus::Met | GoalStatus::Pending | GoalStatus::Unsatisfiable(_) => None,
         }
     }
 

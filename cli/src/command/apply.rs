@@ -302,7 +302,7 @@ async fn wait_for_tasks(
     }
     // Check once even if the timeout is zero.
     progress.wait_for_initial_list(FIRST_LIST_TIMEOUT).await;
-    let mut done = progress.is_done();
+    let mut done = progress.is_done().await;
     while !done && Instant::now() < deadline {
         let step = tokio::time::timeout_at(deadline, progress.step()).await;
         done = step.unwrap_or(false);

@@ -1,6 +1,6 @@
 //! Decides which of the followed dependants that can no longer start are failures.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::dependency::WorkRef;
 use why::UnmetDependency;
@@ -15,6 +15,17 @@ pub(super) struct BlockedDependant {
     /// Its name in a message.
     pub(super) subject: String,
     pub(super) dependency: UnmetDependency,
+}
+
+/// Returns one dependant for each cause: the others have the same dependency, or follow one of them.
+pub(super) fn first_of_chains(blocked: &[BlockedDependant]) -> Vec<&BlockedDependant> {
+    let names = BTreeSet::from_iter(blocked.iter().map(|one| (&one.namespace, &one.own)));
+    let mut causes = BTreeSet::new();
+    let first = blocked.iter().filter(|one| {
+        let parent = (&one.namespace, &one.dependency.parent);
+        !names.contains(&parent) && causes.insert((parent, one.dependency.is_unneeded()))
+    });
+    first.collect()
 }
 
 /// Returns the failures among them. The handler of a failure that did not happen is none, and neither

@@ -14,6 +14,16 @@ const FRAMEWORK: &str = "\
 {apiVersion: stoa.dev/v1, kind: Framework, metadata: {name: f}, spec: {pool: p}}
 ";
 
+/// The Job waits for the end of a deleted Pod. By default, a race decides whether it sees that end.
+fn job(name: &str, script: &str, annotations: &str) -> String {
+    let container = format!("{{name: c, command: [sh, -c, {script:?}]}}");
+    format!(
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}, annotations: {{{annotations}}}}}\n\
+         spec:\n  podReplacementPolicy: Failed\n  template:\n    metadata: {{annotations: {{stoa.dev/pool: p}}}}\n    \
+         spec: {{runtimeClassName: process, restartPolicy: Never, containers: [{container}]}}\n"
+    )
+}
+
 fn task(name: &str, script: &str, more: &str) -> String {
     format!(
         "apiVersion: stoa.dev/v1\nkind: Task\nmetadata: {{name: {name}}}\n\
@@ -62,6 +72,8 @@ fn exit_code_reflects_the_workload_result() {
     check_run_command(dir);
     check_dependants(dir);
     check_changed_pipeline(dir);
+    check_rerun_chain(dir);
+    check_interrupted_job(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
 
@@ -211,6 +223,52 @@ fn check_changed_pipeline(dir: &Path) {
         1,
         never,
     );
+}
+
+/// A wait for the last step follows each rerun of the first. `wait::blocked` tests each order.
+fn check_rerun_chain(dir: &Path) {
+    let mended = dir.join("mended");
+    let chain = [
+        task("link-1", &format!("test -e {}", mended.display()), ""),
+        job("link-2", "true", "stoa.dev/after-success: task/link-1"),
+        task("link-3", "true", ", after: {success: [job/link-2]}"),
+        job("link-4", "true", "stoa.dev/after-success: task/link-3"),
+    ];
+    let never = "cannot start: task/link-3 can no longer succeed";
+    expect(dir, "apply -f - --wait", &chain.join("---\n"), 1, never);
+
+    let wait = "wait job/link-4 --for=condition=Complete";
+    assert_eq!(run(dir, "rerun link-1").code, Some(0));
+    expect(dir, wait, "", 1, never);
+
+    std::fs::write(mended, "").unwrap();
+    assert_eq!(run(dir, "rerun link-1").code, Some(0));
+    expect(dir, wait, "", 0, "condition met");
+}
+
+/// A Job's Pod saves a checkpoint on SIGTERM, and exits with 0.
+fn check_interrupted_job(dir: &Path) {
+    let model = dir.join("model");
+    let model = model.display();
+    let script = format!(
+        "trap 'echo half >{model}; exit 0' TERM; \
+         test -e {model} || {{ echo began; sleep 600 & wait; }}; echo whole >{model}"
+    );
+    let check = format!("grep whole {model}");
+    let steps = [
+        job("train", &script, ""),
+        task("publish", &check, ", after: {success: [job/train]}"),
+    ];
+    assert_eq!(piped(dir, "apply -f -", &steps.join("---\n")).code, Some(0));
+    eventually(dir, "logs job/train", "began");
+
+    let deleted = run(dir, "delete pods -l job-name=train --wait=false");
+    assert_eq!(deleted.code, Some(0), "{}", deleted.err);
+
+    let wait = "wait task/publish --for=condition=Complete";
+    expect(dir, wait, "", 0, "condition met");
+    let counts = "get job/train -o jsonpath={.status.failed},{.status.succeeded}";
+    assert_eq!(run(dir, counts).out.trim(), "1,1");
 }
 
 fn check_groups(dir: &Path) {
