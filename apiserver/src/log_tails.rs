@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use client::channel::STDOUT;
+use client::pipe::{PipeChunk, PipeMessage};
 use jiff::{SignedDuration, Timestamp};
 use manifests::kinds::GROUP;
-use manifests::wire::LogTail;
+use manifests::wire::{ContainerLogTail, LogTail};
 use objects::params::Params;
 use objects::status::StatusError;
 use objects::{keys, metadata};
@@ -136,6 +138,25 @@ pub(crate) fn render(
     let mut text = lines[lines.len().saturating_sub(count)..].concat();
     text.truncate(parameter(params, "limitBytes")?.unwrap_or(usize::MAX));
     Ok(text)
+}
+
+/// Returns the result of [`render`] as framed messages, which say if it is only a log's end.
+pub(crate) fn framed(text: Vec<u8>, tail: &ContainerLogTail) -> Vec<u8> {
+    // A request that leaves out saved lines does not ask for earlier ones.
+    let count = |text: &[u8]| text.split_inclusive(|byte| *byte == b'\n').count();
+    let is_whole = tail.whole || count(&text) < count(&tail.lines.0);
+    let why = "the beginning of the log is missing: its agent does not respond or has lost it, and the servers keep only its end";
+    let gap = (!is_whole).then(|| PipeMessage::Gap(why.to_owned()));
+    let end = PipeMessage::End(text.len() as u64);
+    let data = PipeMessage::Data(PipeChunk {
+        channel: STDOUT,
+        offset: 0,
+        bytes: text.into(),
+    });
+    let messages = gap.into_iter().chain([data, end]);
+    messages
+        .flat_map(|message| message.encode_framed())
+        .collect()
 }
 
 fn parameter<T: FromStr>(params: &Params, name: &str) -> Result<Option<T>, StatusError> {

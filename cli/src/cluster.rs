@@ -298,7 +298,8 @@ impl ClusterConnection {
             .boxed())
     }
 
-    async fn open(&self, query: CliRequest) -> Result<Response<Body>, ApiRequestError> {
+    /// Sends a request, and returns the response once it has its headers.
+    pub(crate) async fn open(&self, query: CliRequest) -> Result<Response<Body>, ApiRequestError> {
         exchange::open(&self.client.0, to_http_request(query)?).await
     }
 

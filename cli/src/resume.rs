@@ -1,15 +1,21 @@
-//! Resumes a followed log after the connection to a server drops.
+//! Copies a log and notices what is missing from it. Resumes a followed log after the connection to
+//! a server drops.
 
-use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use client::ApiRequestError;
-use futures::{Stream, StreamExt};
+use client::pipe::{FRAMED_MEDIA_TYPE, PipeMessage, take_frame};
+use futures::StreamExt;
+use http::Response;
+use http::header::CONTENT_TYPE;
+use http_body_util::BodyExt;
+use kube::client::Body;
 use tokio::time::sleep;
 
 use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
+use crate::output;
 
 /// Delay before reconnecting.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,88 +31,175 @@ pub(crate) enum LogStreamError {
     Rejected(ApiRequestError),
     /// The stream broke, and retries returned no more data.
     Interrupted(String),
+    /// The stream broke, and the log no longer has the part that was printed.
+    Changed,
 }
 
-/// Prints a log to its end. If the connection drops, requests it again from the next server and
-/// skips the bytes already printed. `open` must therefore return the same bytes every time.
-pub(crate) async fn copy_log<F, S>(
-    cluster: &ClusterConnection,
-    open: impl Fn() -> F,
-    write: impl Fn(&[u8]) -> CliResult,
-) -> CliResult<Option<LogStreamError>>
-where
-    F: Future<Output = Result<S, ApiRequestError>>,
-    S: Stream<Item = io::Result<Bytes>> + Unpin,
-{
-    let mut printed = 0;
-    let mut retries = 0;
-    loop {
-        let before = printed;
-        let reason = match open().await {
-            Ok(bytes) => match print_remaining(bytes, &mut printed, &write).await? {
-                Some(error) => error.to_string(),
-                None => return Ok(None),
-            },
-            Err(ApiRequestError::Status(denial)) if denial.code < 500 => {
-                return Ok(Some(LogStreamError::Rejected(ApiRequestError::Status(
-                    denial,
-                ))));
-            }
-            Err(refused) => cluster.to_cli_error(refused).text(),
-        };
-        retries = if printed > before { 0 } else { retries + 1 };
-        if retries > RETRIES_MAX {
-            return Ok(Some(LogStreamError::Interrupted(reason)));
+/// Passes one log to `write`, and reports its gaps on standard error.
+pub(crate) struct LogCopy<'a, W> {
+    /// Names the log in a warning.
+    label: &'a str,
+    write: W,
+    printed: u64,
+    /// The gaps that were reported, each with its offset.
+    gaps: Vec<(u64, String)>,
+}
+
+/// What one response has carried so far.
+#[derive(Default)]
+struct LogProgress {
+    offset: u64,
+    gaps: Vec<(u64, String)>,
+}
+
+impl<'a, W: Fn(&[u8]) -> CliResult> LogCopy<'a, W> {
+    pub(crate) const fn new(label: &'a str, write: W) -> Self {
+        Self {
+            label,
+            write,
+            printed: 0,
+            gaps: Vec::new(),
         }
-        sleep(RETRY_INTERVAL).await;
     }
-}
 
-/// Prints a log, skipping the bytes already printed. Returns the error if the stream broke.
-async fn print_remaining(
-    mut bytes: impl Stream<Item = io::Result<Bytes>> + Unpin,
-    printed: &mut usize,
-    write: &impl Fn(&[u8]) -> CliResult,
-) -> CliResult<Option<io::Error>> {
-    let mut known = *printed;
-    while let Some(chunk) = bytes.next().await {
-        let chunk = match chunk {
-            Ok(chunk) => chunk,
-            Err(error) => return Ok(Some(error)),
-        };
-        let old = known.min(chunk.len());
-        known -= old;
-        let fresh = chunk.get(old..).unwrap_or_default();
-        write(fresh)?;
-        *printed += fresh.len();
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.printed == 0
     }
-    Ok(None)
+
+    pub(crate) const fn has_gaps(&self) -> bool {
+        !self.gaps.is_empty()
+    }
+
+    /// Prints a log to its end. If the connection drops, requests it again from the next server and
+    /// skips the bytes already printed. `open` must therefore request the whole log.
+    pub(crate) async fn follow<F>(
+        &mut self,
+        cluster: &ClusterConnection,
+        open: impl Fn() -> F,
+    ) -> CliResult<Option<LogStreamError>>
+    where
+        F: Future<Output = Result<Response<Body>, ApiRequestError>>,
+    {
+        let mut retries = 0;
+        loop {
+            let before = self.printed;
+            let reason = match open().await {
+                Ok(response) => match self.print(response).await? {
+                    Some(LogStreamError::Interrupted(reason)) => reason,
+                    end => return Ok(end),
+                },
+                Err(refused) if refused.code().is_some_and(|code| code < 500) => {
+                    return Ok(Some(LogStreamError::Rejected(refused)));
+                }
+                Err(refused) => cluster.to_cli_error(refused).text(),
+            };
+            retries = if self.printed > before {
+                0
+            } else {
+                retries + 1
+            };
+            if retries > RETRIES_MAX {
+                return Ok(Some(LogStreamError::Interrupted(reason)));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Prints one response, without the bytes already printed.
+    pub(crate) async fn print(
+        &mut self,
+        response: Response<Body>,
+    ) -> CliResult<Option<LogStreamError>> {
+        let media_type = response.headers().get(CONTENT_TYPE);
+        let is_framed = media_type.is_some_and(|value| value == FRAMED_MEDIA_TYPE);
+        let mut body = response.into_body().into_data_stream();
+        let mut progress = LogProgress::default();
+        let mut buffer = BytesMut::new();
+        while let Some(chunk) = body.next().await {
+            match chunk {
+                Ok(chunk) if is_framed => buffer.extend_from_slice(&chunk),
+                Ok(chunk) => self.print_new(&mut progress, &chunk)?,
+                Err(error) => return Ok(Some(LogStreamError::Interrupted(error.to_string()))),
+            }
+            while let Some(message) = take_frame(&mut buffer).and_then(PipeMessage::parse) {
+                match message {
+                    PipeMessage::Gap(why) => self.report_gap(&mut progress, why),
+                    // With other gaps, the same offset is another place in the output.
+                    _ if !progress.gaps.iter().all(|gap| self.gaps.contains(gap)) => {
+                        return Ok(Some(LogStreamError::Changed));
+                    }
+                    PipeMessage::Data(chunk) => self.print_new(&mut progress, &chunk.bytes)?,
+                    PipeMessage::End(length) => {
+                        return Ok((length < self.printed).then_some(LogStreamError::Changed));
+                    }
+                    PipeMessage::Ack(_) | PipeMessage::Close => {}
+                }
+            }
+        }
+        Ok(is_framed.then(|| LogStreamError::Interrupted("it ended early".to_owned())))
+    }
+
+    fn report_gap(&mut self, progress: &mut LogProgress, why: String) {
+        let gap = (progress.offset, why);
+        if progress.offset >= self.printed && !self.gaps.contains(&gap) {
+            output::warn(&[format!("{}: {}", self.label, gap.1)]);
+            self.gaps.push(gap.clone());
+        }
+        progress.gaps.push(gap);
+    }
+
+    fn print_new(&mut self, progress: &mut LogProgress, bytes: &[u8]) -> CliResult {
+        let known = usize::try_from(self.printed - progress.offset).unwrap_or(usize::MAX);
+        let fresh = bytes.get(known..).unwrap_or_default();
+        (self.write)(fresh)?;
+        self.printed += fresh.len() as u64;
+        progress.offset += bytes.len() as u64;
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
 
+    use client::pipe::PipeChunk;
+
     use super::*;
 
     #[tokio::test]
-    async fn interrupted_log_resumes_at_its_offset() {
+    async fn interrupted_log_resumes_at_its_offset_unless_it_has_other_gaps() {
         let shown = RefCell::new(Vec::new());
-        let mut printed = 0;
-        let write = |bytes: &[u8]| {
+        let mut copy = LogCopy::new("task/t", |bytes: &[u8]| {
             shown.borrow_mut().extend_from_slice(bytes);
             Ok(())
+        });
+        let gap = |why: &str| PipeMessage::Gap(why.to_owned());
+        let data = |text: &'static str| {
+            PipeMessage::Data(PipeChunk {
+                channel: 1,
+                offset: 0,
+                bytes: text.into(),
+            })
         };
-        let broken = || Err(io::Error::from(io::ErrorKind::UnexpectedEof));
-        for (chunks, is_broken, expected) in [
-            (vec![Ok("one\nt"), broken()], true, "one\nt"),
-            (vec![broken()], true, "one\nt"),
-            (vec![Ok("one"), Ok("\ntwo\n")], false, "one\ntwo\n"),
+        let whole = vec![gap("a"), data("one\ntwo\n"), PipeMessage::End(8)];
+        for (messages, outcome, expected) in [
+            (vec![gap("a"), data("one\nt")], "Interrupted", "one\nt"),
+            (vec![], "Interrupted", "one\nt"),
+            (vec![gap("b"), data("three\nfour\n")], "Changed", "one\nt"),
+            (whole, "None", "one\ntwo\n"),
         ] {
-            let chunks = chunks.into_iter().map(|chunk| chunk.map(Bytes::from));
-            let broke = print_remaining(futures::stream::iter(chunks), &mut printed, &write).await;
-            assert_eq!(broke.unwrap().is_some(), is_broken);
+            let body: Vec<u8> = messages
+                .iter()
+                .flat_map(PipeMessage::encode_framed)
+                .collect();
+            let response = Response::builder().header(CONTENT_TYPE, FRAMED_MEDIA_TYPE);
+            let error = copy
+                .print(response.body(body.into()).unwrap())
+                .await
+                .unwrap();
+            assert!(format!("{error:?}").contains(outcome), "{error:?}");
             assert_eq!(*shown.borrow(), expected.as_bytes());
         }
+        assert_eq!(copy.gaps.len(), 1);
     }
 }

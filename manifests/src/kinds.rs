@@ -95,9 +95,9 @@ pub use reservation::{Reservation, ReservationSpec, ReservationStatus};
 pub use revocation::{Revocation, RevocationSpec};
 pub use run_time::{DEFAULT_GRACE, RunTerms, RunTime};
 pub use task::{
-    AgentChoice, ChoiceRequest, DebugContainer, Eviction, KillPolicy, PREEMPTION_COST_ANNOTATION,
-    PodGang, PodSettings, Process, RemovedFiles, RemovedFilesKind, RestartPolicy, Retry, RunSummary,
-    Task, TaskSpec, TaskStatus, Unreachable, Uri,
+    AgentChoice, Attach, ChoiceRequest, DebugContainer, Eviction, KillPolicy,
+    PREEMPTION_COST_ANNOTATION, PodGang, PodSettings, Process, RemovedFiles, RemovedFilesKind,
+    RestartPolicy, Retry, RunSummary, Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
 pub use throttle::{Throttle, ThrottleSpec};
 pub use volume::{

@@ -37,7 +37,7 @@ pub struct RunExit {
     /// The most memory that the run's cgroup has used, if the kernel records that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak_memory_bytes: Option<i64>,
-    /// How much of the output's end is missing, if the logs could not even take a line that says so.
+    /// How much of the output the logs could not take.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_output_bytes: Option<NonZeroU64>,
 }
@@ -80,6 +80,8 @@ pub enum ExitCause {
     },
     /// The supervisor died, so the command's exit status is unknown.
     SupervisorLost,
+    /// The command needed more input from a client that was gone.
+    InputLost,
     /// The host rebooted during the run.
     AgentRebooted,
     /// The servers refer to a run of which the agent has no record.
@@ -198,7 +200,7 @@ impl RunExit {
         let mut status = self.command_status(killed, tolerated);
         if let Some(bytes) = self.lost_output_bytes {
             let note = format!(
-                "the last {bytes} bytes of the output are missing: the agent's disk was full or failed"
+                "{bytes} bytes of the output are missing from the log: the agent's disk was full or failed"
             );
             status.message = Some(match status.message {
                 Some(message) => format!("{message}; {note}"),
@@ -258,6 +260,7 @@ impl RunExit {
             | ExitCause::Signaled { .. }
             | ExitCause::NotLaunched { .. }
             | ExitCause::SupervisorLost
+            | ExitCause::InputLost
             | ExitCause::Forgotten
             | ExitCause::Invalid { .. }
             | ExitCause::NotPrepared { .. }
@@ -309,6 +312,10 @@ impl ExitCause {
             Self::SupervisorLost => failed(
                 "SupervisorLost",
                 "the supervisor of the run died; how the command ended is not known",
+            ),
+            Self::InputLost => failed(
+                "InputLost",
+                "the command reads its standard input, and the `stoa run` that provided it is gone",
             ),
             Self::AgentRebooted => failed(
                 StopReason::AgentRebooted.reason(),

@@ -7,7 +7,7 @@ mod parent;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::{PodSettings, RestartPolicy, Task, TaskStatus, Uri};
+use manifests::kinds::{Attach, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use manifests::restore::PodOrigin;
 use serde::{Deserialize, Serialize};
@@ -104,6 +104,9 @@ pub struct RunSpec {
     /// Set for a Mesos task or executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesos: Option<MesosRun>,
+    /// Set if a client is connected to the command's standard streams.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attach: Option<Attach>,
     /// Set for a workload's Pod, unless a release up to 0.2.0 wrote the checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PodOrigin>,
@@ -286,6 +289,7 @@ impl RunSpec {
         spec.peer_variables = manifests::workload::peer_variables(task)?;
         spec.parent = ParentRun::from_task(task);
         spec.mesos = MesosRun::from_task(task);
+        spec.attach = task.spec.attach;
         spec.sandbox = sandbox.to_path_buf();
         spec.env = environment(task, id, agent, sandbox);
         Ok(spec)

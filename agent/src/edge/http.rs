@@ -228,6 +228,8 @@ struct LogQuery {
     container: Option<String>,
     timestamps: Option<String>,
     previous: Option<String>,
+    /// Not in Kubernetes: the response also says what is missing.
+    framed: Option<String>,
 }
 
 /// Returns true if a boolean query parameter is set. As in Kubernetes, a parameter without a value
@@ -299,6 +301,14 @@ async fn get_log(
     let opened =
         spawn_blocking(move || LogStream::open(&sandbox, dir.path(), &process, wanted)).await;
     match opened.map_err(io::Error::other).flatten() {
+        Ok(log) if is_flag_set(query.framed.as_ref()) => {
+            let kind = [(header::CONTENT_TYPE, client::pipe::FRAMED_MEDIA_TYPE)];
+            (
+                kind,
+                Body::from_stream(log.with_permit(permit).into_frames()),
+            )
+                .into_response()
+        }
         Ok(log) => {
             let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
             (

@@ -1,4 +1,4 @@
-//! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`) and port-forward
+//! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`, `pipe.rs`) and port-forward
 //! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`), listening sockets
 //! (`sockets.rs`), the upload of images (`images.rs`) and the transfer of claims (`volumes.rs`).
 //!
@@ -12,6 +12,7 @@ mod exec;
 mod forward;
 pub(crate) mod images;
 mod kubelet_stats;
+mod pipe;
 mod query;
 mod sockets;
 mod spdy;
@@ -199,7 +200,9 @@ impl StreamingState {
             return Err((StatusCode::NOT_FOUND, message));
         }
         let has_exited = dir.exit().map_err(failed)?.is_some();
-        if has_exited || dir.started().map_err(failed)?.is_none() {
+        let is_running = !has_exited && dir.started().map_err(failed)?.is_some();
+        // A pipe has output to deliver after the exit.
+        if !is_running && request != StreamRequest::Pipe {
             let state = if has_exited {
                 "has ended"
             } else {
@@ -251,6 +254,10 @@ impl StreamingSession {
                     }
                     StreamRequest::Attach(streams) => {
                         attach::run(&self, streams, &conn, &mut ws_reader).await
+                    }
+                    StreamRequest::Pipe => {
+                        pipe::run(&self.dir, &conn, &mut ws_reader).await;
+                        None
                     }
                     StreamRequest::Forward(ports) => {
                         forward::run(&self, ports, &conn, &mut ws_reader).await

@@ -29,6 +29,7 @@ pub const STREAM_SUBRESOURCES: &[StreamSubresource] = &[
             "stream",
             "container",
             "timestamps",
+            "framed",
         ],
     },
     StreamSubresource {

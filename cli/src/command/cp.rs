@@ -88,11 +88,15 @@ impl CopyContainer<'_> {
             .exec(&["tar", "cf", "-", "-C", dir, &from], false)
             .await;
         let (chunks, archive) = mpsc::channel(QUEUE_CHUNKS);
+        let is_from_sandbox = session.is_err();
         let transfer = match session {
             Ok(session) => Either::Left(run_tar(session, None, Some(chunks))),
             Err(refused) => {
-                let body = Box::pin(sandbox::open_archive(self.cluster, self.task, path)).await?;
-                Either::Right(sandbox::receive(body.ok_or(refused)?, chunks))
+                let body = Box::pin(sandbox::open_archive(self.cluster, self.task, path)).await;
+                if body.is_err() {
+                    Box::pin(sandbox::check_complete(self.cluster, self.task, path)).await?;
+                }
+                Either::Right(sandbox::receive(body?.ok_or(refused)?, chunks))
             }
         };
         let name = name.to_owned();
@@ -101,6 +105,9 @@ impl CopyContainer<'_> {
         let unpacked = unpacked.await.map_err(io::Error::other)?;
         // Report tar's error first: it explains why the archive is invalid.
         tar_result?;
+        if is_from_sandbox {
+            Box::pin(sandbox::check_complete(self.cluster, self.task, path)).await?;
+        }
         unpacked.map_err(|e| CliError::new(format!("cannot write {}", to.display())).with_cause(e))
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use futures::StreamExt;
 use manifests::duration::Span;
-use manifests::kinds::Task;
+use manifests::kinds::{RemovedFilesKind, Task};
 use manifests::lifecycle::TaskState;
 use why::explain;
 
@@ -18,13 +18,13 @@ use self::job_runs::JobRuns;
 use self::sources::ContainerLog;
 use super::pod_choice::TaskArg;
 use super::task_paths::{self, TaskPaths};
-use crate::cluster::{ClusterConnection, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::kinds::Kinds;
 use crate::name::TargetName;
 use crate::output;
-use crate::resume::{self, LogStreamError};
+use crate::resume::{LogCopy, LogStreamError};
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal};
 
@@ -166,9 +166,13 @@ async fn print_lines(cluster: &ClusterConnection, args: &Args, log: &ContainerLo
     let prefix = &log.prefix;
     let partial = RefCell::new(Vec::new());
     let write = |bytes: &[u8]| output::raw(&prefix_lines(prefix, &mut partial.borrow_mut(), bytes));
-    print(cluster, args, log, write).await?;
+    let printed = print(cluster, args, log, write).await;
     let is_complete = partial.borrow().is_empty();
-    if is_complete { Ok(()) } else { write(b"\n") }
+    if is_complete {
+        printed
+    } else {
+        printed.and(write(b"\n"))
+    }
 }
 
 /// Returns the lines that `bytes` completes, each with the prefix. `partial` keeps the rest.
@@ -184,7 +188,7 @@ fn prefix_lines(prefix: &str, partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<u8> {
     lines
 }
 
-/// Passes one log to `write`.
+/// Passes one log to `write`. A gap is an error if the whole log was requested, and otherwise a warning.
 async fn print(
     cluster: &ClusterConnection,
     args: &Args,
@@ -202,14 +206,64 @@ async fn print(
             .and_then(|task| task.status)
             .map(|status| status.attempt);
     }
-    let mut path = with_query("/log", &[("stream", args.stream.as_str())]);
-    if args.follow {
-        path = with_query(&path, &[("follow", "true")]);
-    }
     let tail = args
         .tail
         .or(args.selector.as_ref().map(|_| SELECTOR_TAIL_LINES));
     let tail = tail.filter(|lines| *lines >= 0 && !log.is_new);
+    let is_whole_log = tail.is_none() && args.since.is_none() && args.since_time.is_none();
+    let log_paths = TaskPaths::new(cluster, name)?.with(&log_path(args, log, tail, attempt));
+    let open = || log_paths.send(|path| cluster.open(CliRequest::get(path).accept("*/*")));
+    let label = format!("task/{name}");
+    let mut copy = LogCopy::new(&label, write);
+    let error = if args.follow && is_whole_log {
+        copy.follow(cluster, open).await?
+    } else {
+        match open().await {
+            Ok(response) => copy.print(response).await?,
+            Err(refused) => Some(LogStreamError::Rejected(refused)),
+        }
+    };
+    if let Some(error) = error {
+        return Err(stream_error(cluster, name, error));
+    }
+
+    // An agent that has removed all of a log serves an empty one.
+    let may_be_removed = !args.previous && (copy.has_gaps() || copy.is_empty());
+    let removal = if may_be_removed {
+        task_paths::removal(cluster, &paths, attempt, RemovedFilesKind::Logs).await?
+    } else {
+        None
+    };
+    if let Some(why) = &removal {
+        output::warn(&[format!("{label}: {why}")]);
+    }
+    if is_whole_log && (copy.has_gaps() || removal.is_some()) {
+        return Err(CliError::new(format!("the log of {label} is incomplete")));
+    }
+    Ok(())
+}
+
+fn stream_error(cluster: &ClusterConnection, name: &str, error: LogStreamError) -> CliError {
+    let interrupted = CliError::new("the log stream was interrupted");
+    match error {
+        LogStreamError::Rejected(refused) => cluster.to_cli_error(refused).hint(format!(
+            "check the task's state with `stoa why task/{name}{}`",
+            cluster.namespace_flag(&cluster.namespace)
+        )),
+        LogStreamError::Interrupted(why) => interrupted.with_cause(why),
+        LogStreamError::Changed => interrupted.with_cause("its beginning has been removed since"),
+    }
+}
+
+/// Returns the subresource with its query.
+fn log_path(args: &Args, log: &ContainerLog, tail: Option<i64>, attempt: Option<u32>) -> String {
+    let mut path = with_query(
+        "/log",
+        &[("stream", args.stream.as_str()), ("framed", "true")],
+    );
+    if args.follow {
+        path = with_query(&path, &[("follow", "true")]);
+    }
     if let Some(lines) = tail {
         path = with_query(&path, &[("tailLines", &lines.to_string())]);
     }
@@ -232,31 +286,7 @@ async fn print(
     if let Some(attempt) = attempt {
         path = with_query(&path, &[("attempt", &attempt.to_string())]);
     }
-    let paths = paths.with(&path);
-    let open = || paths.send(|path| cluster.stream(path));
-    let with_hint = |e| {
-        cluster.to_cli_error(e).hint(format!(
-            "check the task's state with `stoa why task/{name}{}`",
-            cluster.namespace_flag(&cluster.namespace)
-        ))
-    };
-    let is_whole_log = tail.is_none() && args.since.is_none() && args.since_time.is_none();
-    if args.follow && is_whole_log {
-        return match resume::copy_log(cluster, open, write).await? {
-            None => Ok(()),
-            Some(LogStreamError::Rejected(e)) => Err(with_hint(e)),
-            Some(LogStreamError::Interrupted(why)) => {
-                Err(CliError::new("the log stream was interrupted").with_cause(why))
-            }
-        };
-    }
-    let mut bytes = open().await.map_err(with_hint)?;
-    while let Some(chunk) = bytes.next().await {
-        let chunk =
-            chunk.map_err(|e| CliError::new("the log stream was interrupted").with_cause(e))?;
-        write(&chunk)?;
-    }
-    Ok(())
+    path
 }
 
 /// Waits until the task has started, so that it has logs. That needs the permission to read it.

@@ -6,6 +6,7 @@ mod script;
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::dependency::{WorkKind, WorkRef};
+use manifests::duration::Span;
 use manifests::kinds::{Task, TaskGroup};
 use manifests::workload::{RERUN_ANNOTATION, is_array, job_has_peers, peer_variable_names};
 use serde_json::{Value, json};
@@ -126,6 +127,10 @@ fn task_patch(mut task: Task, changes: &RerunChanges) -> Result<Value, &'static 
         return Err("only its Mesos framework can launch it again");
     }
     changes.apply_to_task(&mut task.spec)?;
+    // Nobody is attached to this run, so it must not wait, and it fails if it needs its input.
+    if let Some(attach) = &mut task.spec.attach {
+        attach.timeout = Some(Span::ZERO);
+    }
     let mut patch = json!({"spec": task.spec});
     patch["spec"]["killed"] = Value::Null;
     Ok(patch)

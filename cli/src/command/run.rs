@@ -4,6 +4,8 @@ mod array;
 
 mod array_job;
 
+mod attached;
+
 mod colleague;
 
 mod follow;
@@ -14,6 +16,8 @@ mod nodes_job;
 
 mod parents;
 
+mod pipe;
+
 mod references;
 
 mod terminal;
@@ -23,16 +27,14 @@ use std::time::Duration;
 
 use client::ApiRequestError;
 use manifests::dependency::{After, WorkKind, WorkRef};
-use manifests::kinds::{API_VERSION, PodGang, Task};
-use manifests::lifecycle::is_success;
+use manifests::kinds::{API_VERSION, PodGang};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use why::explain;
 
 pub(super) use self::array::check_template;
 use self::array_job::ArrayRequest;
+use self::attached::Attachment;
 pub(super) use self::colleague::{ACCOUNT_VARIABLES, Colleague};
-use self::follow::TaskFollower;
 use self::manifest::TaskFlags;
 pub(super) use self::manifest::docker_size_to_quantity;
 use self::manifest::script::ScriptSubmission;
@@ -42,19 +44,17 @@ use self::terminal::InteractiveFlags;
 pub(super) use self::terminal::is_interactive;
 use super::job_script::JobScript;
 use super::work;
-use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::final_state::{FinalResult, task_result};
 use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::name::TargetName;
+use crate::output;
 use crate::output::OutputFormat;
 use crate::output::format::{self, ManagedFieldsVisibility};
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal};
-use crate::{output, runtime};
 
 /// Name of the default framework and of its pool. Both are created on first use.
 const DEFAULT_FRAMEWORK: &str = "default";
@@ -212,6 +212,7 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
     // A mistake in the command line is reported before a server that is down.
     let (task, array) = Box::pin(args.task(&connect)).await?;
     let colleague = colleague?;
+    attached::note_unused_input(&args);
     match array {
         Some(array) => Box::pin(run_array(&args, task, &array, &connect)).await,
         None => Box::pin(run_task(&args, task, colleague, &connect)).await,
@@ -302,18 +303,11 @@ async fn run_task(
     colleague: Option<Colleague>,
     connect: &ConnectionFlags,
 ) -> CliResult {
-    let streams = args.typing.streams();
-    let is_interactive = streams.stdin || streams.tty;
-    let inner = if is_interactive && let Some(spec) = task["spec"].as_object_mut() {
-        Some(terminal::install_placeholder(spec)?)
-    } else {
-        None
-    };
+    let attachment = Attachment::prepare(args, &mut task)?;
     references::escape_if_expanded(&mut task);
     if args.dry_run.is_some() {
         return args.print_manifest(&task, "task.stoa.dev");
     }
-    let streams = streams.available();
     let cluster = connect.cluster().await?;
     if task["spec"]["framework"] == DEFAULT_FRAMEWORK {
         let own = colleague
@@ -328,20 +322,12 @@ async fn run_task(
     if args.detach {
         return output::line(&created.to_string());
     }
-    let name = created.name.as_str();
-    if let Some(words) = inner {
-        let outcome = terminal::run_interactive(&cluster, name, &words, streams).await;
-        if args.rm {
-            Box::pin(delete_task(args, &cluster, &stored)).await?;
-        }
-        return outcome;
-    }
     // If following fails, the task keeps running.
-    let task = follow_until_done(&cluster, name).await?;
+    let ended = Box::pin(attachment.follow(&cluster, &created.name)).await?;
     if args.rm {
         Box::pin(delete_task(args, &cluster, &stored)).await?;
     }
-    exit_with_task_status(name, &task)
+    ended.result
 }
 
 /// Deletes the task, if it still exists.
@@ -377,57 +363,6 @@ async fn delete_task(args: &Args, cluster: &ClusterConnection, task: &Value) -> 
         )]);
     }
     Ok(())
-}
-
-/// Stops the task by setting `spec.killed`.
-async fn stop_task(cluster: &ClusterConnection, name: &str) -> CliResult {
-    let path = format!("{}/{name}", collection_path(cluster, "tasks"));
-    let killed = json!({"spec": {"killed": true}});
-    cluster
-        .fetch(CliRequest::patch(path, MERGE_PATCH, &killed))
-        .await?;
-    Ok(())
-}
-
-/// Follows the task until it finishes. Ctrl-C stops the task, and a second Ctrl-C exits without
-/// waiting.
-async fn follow_until_done(cluster: &ClusterConnection, name: &str) -> CliResult<Task> {
-    let interrupted = runtime::shutdown_token(false)?;
-    let mut following = Box::pin(TaskFollower::new(cluster, name).follow_to_end());
-    tokio::select! {
-        task = &mut following => return task,
-        () = interrupted.cancelled() => {}
-    }
-    output::note(&format!(
-        "stopping task/{name}; press Ctrl-C again to exit without waiting"
-    ));
-    stop_task(cluster, name).await?;
-    following.await
-}
-
-/// Converts the task's final status into this process's result.
-fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
-    let Some(status) = &task.status else {
-        return Ok(());
-    };
-    if let Some(FinalResult::Blocked(unmet)) = task_result(task) {
-        return Err(CliError::new(format!("task/{name} {unmet}")));
-    }
-    let reason = explain::reason_suffix(status);
-    match status.exit_code {
-        Some(0) if is_success(status.state) => Ok(()),
-        Some(code @ 1..) => {
-            // A command that has failed on its own has printed its own error.
-            if status.reason.as_deref() != Some("CommandFailed") {
-                output::note(&format!("task/{name} is {}{reason}", status.state));
-            }
-            Err(CliError::exit(u8::try_from(code).unwrap_or(1)))
-        }
-        Some(_) | None => Err(CliError::new(format!(
-            "task/{name} is {}{reason}",
-            status.state
-        ))),
-    }
 }
 
 /// Creates the framework, and the default pool, if they do not exist.
@@ -476,34 +411,4 @@ fn collection_path(cluster: &ClusterConnection, plural: &str) -> String {
     let namespace = &cluster.namespace;
     let namespace = path_segment(namespace);
     format!("/apis/{API_VERSION}/namespaces/{namespace}/{plural}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failed_task_exits_with_an_error() {
-        for (status, is_well) in [
-            (json!({"state": "Finished", "exitCode": 0}), true),
-            (json!({"state": "Killed", "exitCode": 0}), false),
-            (json!({"state": "Failed", "exitCode": 3}), false),
-            (
-                json!({"state": "Failed", "exitCode": 0, "reason": "DeadlineExceeded"}),
-                false,
-            ),
-            (json!({"state": "Lost"}), false),
-        ] {
-            let task = json!({
-                "apiVersion": API_VERSION, "kind": "Task", "metadata": {"name": "t"},
-                "spec": {"framework": "f"}, "status": status,
-            });
-            let task = serde_json::from_value(task).unwrap();
-            assert_eq!(
-                exit_with_task_status("t", &task).is_ok(),
-                is_well,
-                "{status}"
-            );
-        }
-    }
 }

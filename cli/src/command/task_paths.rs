@@ -3,6 +3,7 @@
 
 use client::ApiRequestError;
 use k8s_openapi::api::core::v1::Pod;
+use manifests::kinds::{RemovedFilesKind, Task};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
@@ -80,6 +81,22 @@ pub(super) async fn read<K: DeserializeOwned>(
         Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(None),
         Err(error) => Err(cluster.to_cli_error(error)),
     }
+}
+
+/// Returns why the agent has removed these files of a run, by default the latest, if it has.
+pub(super) async fn removal(
+    cluster: &ClusterConnection,
+    paths: &TaskPaths,
+    attempt: Option<u32>,
+    kind: RemovedFilesKind,
+) -> CliResult<Option<String>> {
+    let task = read::<Task>(cluster, &paths.task).await?;
+    let status = task.and_then(|task| task.status);
+    let status = status.filter(|status| attempt.is_none_or(|attempt| attempt == status.attempt));
+    let mut removals = status.into_iter().flat_map(|status| status.removed_files);
+    Ok(removals
+        .find(|removal| removal.kind == kind)
+        .map(|removal| removal.message))
 }
 
 /// Returns the names of all containers of a Pod, in the order in which they start.

@@ -236,22 +236,22 @@ async fn limit_an_interactive_command(cluster: &TestCluster) -> TestResult<()> {
         "create tenant blue --user ann --security-level privileged",
     )
     .await?;
-    let stopped = stoa(
-        cluster,
-        "run shell -n blue -i --mem 2Gi --time 10s -- sleep 600",
-    )
-    .await
-    .unwrap_err();
+    // `script` provides the terminal.
+    let run = format!(
+        "'{}' run shell -n blue -it --mem 2Gi --time 10s -- sleep 600",
+        host::stoa_binary()?.display()
+    );
+    let args = ["-qec", &run, "/dev/null"];
+    let stopped = cluster.run_tool("script".as_ref(), &args, "").await?;
+    assert_ne!(stopped.code, Some(0));
+    let stopped = stopped.stdout;
     expect_output(
         cluster,
         "get task/shell -n blue -o jsonpath={.spec.limits.mem}",
         "2Gi",
     )
     .await?;
-    assert!(
-        stopped.to_string().contains("DeadlineExceeded"),
-        "{stopped}"
-    );
+    assert!(stopped.contains("DeadlineExceeded"), "{stopped}");
     let refusal = stoa(cluster, "rerun shell -n blue").await.unwrap_err();
     assert!(refusal.to_string().contains("interactive"), "{refusal}");
     Ok(())

@@ -34,6 +34,7 @@ mod lost_agent;
 mod lost_majority;
 mod namespace_backup;
 mod overview;
+mod pipe;
 mod pods;
 mod problems;
 mod quickstart;

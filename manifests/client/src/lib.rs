@@ -83,6 +83,9 @@ mod backoff;
 pub mod channel;
 
 #[doc(hidden)]
+pub mod pipe;
+
+#[doc(hidden)]
 pub mod edge;
 
 pub use backoff::Backoff;

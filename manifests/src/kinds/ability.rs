@@ -45,12 +45,14 @@ pub enum Ability {
     RunTimeExtension,
     /// Runs a command as its submitter's account. An older agent would use the namespace's user.
     SubmitterAccount,
+    /// Connects a command to its client (`spec.attach`). An older agent would give it an empty input.
+    Attach,
     /// Tells the Pods of a gang their ranks and peers.
     Peers,
 }
 
 impl Ability {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -68,6 +70,7 @@ impl Ability {
         Self::PoolRunTime,
         Self::RunTimeExtension,
         Self::SubmitterAccount,
+        Self::Attach,
         Self::Peers,
     ];
 
@@ -92,6 +95,7 @@ impl Ability {
             Self::PoolRunTime => "PoolRunTime",
             Self::RunTimeExtension => "RunTimeExtension",
             Self::SubmitterAccount => "SubmitterAccount",
+            Self::Attach => "Attach",
             Self::Peers => "Peers",
         }
     }
@@ -118,6 +122,7 @@ impl fmt::Display for Ability {
             Self::PoolRunTime => "enforce the time limits of a pool",
             Self::RunTimeExtension => "extend the time limit of a run",
             Self::SubmitterAccount => "run a command as its submitter's account",
+            Self::Attach => "connect a command to `stoa run`",
             Self::Peers => "tell a Pod its rank and its peers",
         })
     }
@@ -200,6 +205,7 @@ impl AbilitySet {
                 has_app_armor(task_context.and_then(|of| of.app_armor_profile.as_ref())),
             ),
             (Ability::UserNamespaces, spec.host_users == Some(false)),
+            (Ability::Attach, spec.attach.is_some()),
             (Ability::NamespaceUser, spec.runs_as_namespace_user()),
             (Ability::NamespaceUid, spec.namespace_uid.is_some()),
             (Ability::SubmitterAccount, spec.host_account().is_some()),

@@ -250,6 +250,9 @@ pub struct TaskSpec {
     /// How the task is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_policy: Option<KillPolicy>,
+    /// Connects the command's standard streams to one client, as in a pipeline. `stoa run` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attach: Option<Attach>,
     /// The TaskGroup that the task belongs to, if any. Set by the TaskGroup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
@@ -358,6 +361,19 @@ pub(super) fn member_spec(generator: &mut schemars::SchemaGenerator) -> schemars
     let mut schema = TaskSpec::json_schema(generator);
     schema.remove("required");
     schema
+}
+
+/// The connection of a command to its client. The command waits while the client does not read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Attach {
+    /// If true, the client provides the command's standard input.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
+    /// How long a run waits for a client that is not connected. After that, output goes only to the
+    /// log, and the run fails if its command needs more input. Default 1m.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Span>,
 }
 
 /// A file to fetch before a task starts.

@@ -165,6 +165,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     next_run("expectedDuration"),
     next_run("revocable"),
     next_run("after"),
+    next_run("attach"),
     task_field("ttlAfterFinished"),
     SpecChangeRule {
         ended: Effect::NextRun,

@@ -25,6 +25,7 @@ impl SemanticValidator {
         }
         self.typed_rules(spec);
         self.mesos_parent(spec);
+        self.attach(spec);
         self.env(&spec.field("env"));
         self.uris(&spec.field("uris"));
         self.requests_and_limits(spec);
@@ -57,6 +58,19 @@ impl SemanticValidator {
         if !parent.value.is_null() && has_other {
             let reason = "may not be set together with spec.executor or spec.mesos.executor";
             self.errors.push(FieldError::forbidden(parent.path, reason));
+        }
+    }
+
+    /// A client is connected to a task's own command, which a task with these fields lacks.
+    fn attach(&mut self, spec: &ValueAtPath<'_>) {
+        let attach = spec.field("attach");
+        self.duration(&attach.field("timeout"));
+        let has_containers = spec.field("containers").items().next().is_some();
+        let is_mesos = !spec.value["executor"].is_null() || !spec.value["mesos"].is_null();
+        if !attach.value.is_null() && (has_containers || is_mesos) {
+            let reason =
+                "may not be set together with spec.containers, spec.executor or spec.mesos";
+            self.errors.push(FieldError::forbidden(attach.path, reason));
         }
     }
 

@@ -26,6 +26,9 @@ pub struct ContainerLogTail {
     pub name: String,
     /// Both streams. Each line starts with an RFC 3339 time and a space.
     pub lines: ByteString,
+    /// Whether the lines are known to be the whole log.
+    #[serde(default)]
+    pub whole: bool,
 }
 
 impl LogTail {

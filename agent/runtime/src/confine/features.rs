@@ -77,6 +77,7 @@ impl HostFeatures {
                 self.has_namespace_users() && self.rootless.is_none(),
                 Ability::SubmitterAccount,
             ),
+            (true, Ability::Attach),
             (true, Ability::Peers),
             (true, Ability::Pods),
             (true, Ability::PersistentVolumes),

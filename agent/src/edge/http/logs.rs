@@ -9,7 +9,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use bytes::Bytes;
-use futures::Stream;
+use client::channel::STDOUT;
+use client::pipe::{PipeChunk, PipeMessage};
+use futures::future::ready;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use runtime::edge::files::run::RunDir;
 use runtime::edge::files::segments::LogSegments;
@@ -51,6 +54,13 @@ pub(crate) struct LogReadOptions {
 
 /// Read size in bytes. It is small, so that a slow client holds little memory.
 const CHUNK_BYTES: usize = 16 * 1024;
+
+/// The next output of a log, and what is missing before it.
+#[derive(Debug)]
+pub(crate) struct LogPart {
+    pub(crate) gaps: Vec<String>,
+    pub(crate) bytes: Bytes,
+}
 
 /// An open log stream.
 #[derive(Debug)]
@@ -96,16 +106,18 @@ impl LogStream {
     }
 
     /// Returns at most the last `bytes_max` bytes of a log with timestamps. A line that is cut keeps
-    /// its timestamp. Blocks.
-    fn read_end(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+    /// its timestamp. Also returns whether anything was left out. Blocks.
+    fn read_end(mut self, bytes_max: usize) -> io::Result<(Vec<u8>, bool)> {
         let mut end = Vec::new();
+        let mut is_cut = false;
         loop {
             let chunk = self.merger.read()?;
             if chunk.is_empty() {
-                return Ok(end);
+                return Ok((end, is_cut || !self.merger.take_gaps().is_empty()));
             }
             end.extend_from_slice(&chunk);
             while let Some(excess @ 1..) = end.len().checked_sub(bytes_max) {
+                is_cut = true;
                 let after = |byte| {
                     end.iter()
                         .position(|it| *it == byte)
@@ -121,17 +133,47 @@ impl LogStream {
         }
     }
 
-    /// Converts the log into a stream of chunks.
+    /// Converts the log into a stream of chunks. As under a kubelet, nothing shows a gap.
     pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> {
-        futures::stream::try_unfold(self, Self::next)
+        let chunks = self.into_parts().map_ok(|part| part.bytes);
+        chunks.try_filter(|chunk| ready(!chunk.is_empty()))
     }
 
-    async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
+    /// Converts the log into framed messages, which also show each gap and the end.
+    pub(crate) fn into_frames(self) -> impl Stream<Item = io::Result<Bytes>> {
+        let parts = self
+            .into_parts()
+            .map_ok(Some)
+            .chain(stream::iter([Ok(None)]));
+        let mut offset = 0;
+        parts.map_ok(move |part| {
+            let Some(LogPart { gaps, bytes }) = part else {
+                return PipeMessage::End(offset).encode_framed();
+            };
+            let chunk = PipeChunk {
+                channel: STDOUT,
+                offset,
+                bytes,
+            };
+            offset += chunk.bytes.len() as u64;
+            let gaps = gaps.into_iter().map(PipeMessage::Gap);
+            let messages = gaps.chain([PipeMessage::Data(chunk)]);
+            let frames: Vec<_> = messages.map(|message| message.encode_framed()).collect();
+            frames.concat().into()
+        })
+    }
+
+    pub(crate) fn into_parts(self) -> impl Stream<Item = io::Result<LogPart>> {
+        stream::try_unfold(self, Self::next)
+    }
+
+    async fn next(mut self) -> io::Result<Option<(LogPart, Self)>> {
         loop {
             let read = spawn_blocking(move || self.read().map(|read| (read, self))).await;
-            let ((chunk, is_over), mut log) = read.map_err(io::Error::other)??;
-            if !chunk.is_empty() {
-                return Ok(Some((chunk, log)));
+            let ((bytes, is_over), mut log) = read.map_err(io::Error::other)??;
+            let gaps = log.merger.take_gaps();
+            if !bytes.is_empty() || !gaps.is_empty() {
+                return Ok(Some((LogPart { gaps, bytes }, log)));
             }
             // After adding a watch, read again: the log segment may have grown between the last
             // read and the start of the watch.

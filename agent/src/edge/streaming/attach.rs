@@ -24,7 +24,7 @@ use super::query::StdioOptions;
 use super::terminal::Terminal;
 use super::{StreamingClient, StreamingSession};
 use crate::edge::http::container::resolve_log;
-use crate::edge::http::logs::{LogReadOptions, LogStream, LogStreamSelector};
+use crate::edge::http::logs::{LogPart, LogReadOptions, LogStream, LogStreamSelector};
 
 /// Attaches the client until the run or the Pod's container exits. Returns the exit status, or
 /// `None` if the client disconnected.
@@ -39,7 +39,7 @@ pub(super) async fn run(
         Err(error) => return Some(ExecResult::Failed(format!("cannot attach: {error}"))),
     };
     let outputs = outputs.into_iter();
-    let outputs = outputs.map(|(channel, log)| copy_output(channel, log.into_stream(), conn));
+    let outputs = outputs.map(|(channel, log)| copy_output(channel, log.into_parts(), conn));
     let spec = follow::spec_or_default(&session.dir).unwrap_or_default();
     let is_pod = spec.policy().reports_as_kubelet;
     // As under containerd, the session outlives its input only if that closes the container's stdin.
@@ -49,7 +49,11 @@ pub(super) async fn run(
     let is_once = container.is_some_and(|one| one.spec.stdin_once == Some(true));
     let input = (&mut input, is_pod && streams.stdin && !is_once);
     tokio::select! {
-        _all = join_all(outputs) => {}
+        gaps = join_all(outputs) => {
+            if let Some(gap) = gaps.into_iter().flatten().next() {
+                return Some(ExecResult::Failed(gap));
+            }
+        }
         ended = forward_input(ws_reader, conn, input, terminal.as_ref()) => ended?,
     }
     if is_pod {
@@ -144,17 +148,21 @@ fn open_stdin(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
     Ok(sender)
 }
 
-/// Sends a log to the client until the run exits or the client disconnects.
+/// Sends a log to the client until the run exits or the client disconnects. Returns the first gap.
 async fn copy_output(
     channel: u8,
-    log: impl Stream<Item = io::Result<bytes::Bytes>>,
+    log: impl Stream<Item = io::Result<LogPart>>,
     conn: &StreamingClient,
-) -> Option<()> {
+) -> Option<String> {
     let mut log = std::pin::pin!(log);
-    while let Some(Ok(chunk)) = log.next().await {
-        conn.send_frame(&ChannelFrame::Data(channel, chunk)).await?;
+    let mut gap = None;
+    while let Some(Ok(LogPart { gaps, bytes })) = log.next().await {
+        gap = gap.or(gaps.into_iter().next());
+        if !bytes.is_empty() {
+            conn.send_frame(&ChannelFrame::Data(channel, bytes)).await?;
+        }
     }
-    Some(())
+    gap
 }
 
 #[cfg(test)]

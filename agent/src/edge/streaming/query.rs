@@ -7,6 +7,8 @@ pub(super) enum StreamRequest {
     Exec(Vec<String>, StdioOptions),
     /// Attach to a container's standard streams.
     Attach(StdioOptions),
+    /// Relay the messages of the run's own client.
+    Pipe,
     /// Forward these ports.
     Forward(Vec<u16>),
     /// Forward ports that the client requests later over SPDY.
@@ -50,6 +52,7 @@ impl StreamRequest {
                 }
                 Ok(Self::Exec(command, StdioOptions::parse(pairs)?))
             }
+            "attach" if !all("pipe").is_empty() => Ok(Self::Pipe),
             "attach" => Ok(Self::Attach(StdioOptions::parse(pairs)?)),
             "portforward" => parse_ports(&all("ports")).map(Self::Forward),
             _ => Err(format!("unknown subresource {subresource:?}")),

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
+use client::pipe::FRAMED_MEDIA_TYPE;
+use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -67,7 +69,7 @@ pub(crate) async fn handle(
         path += &pod_container::container_query(&task, &info.params)?;
     }
     let opened = match call_agent(context, &info, agent, (&path, &HeaderMap::new())).await {
-        Ok(response) if response.status().is_success() => Ok(response.into_body()),
+        Ok(response) if response.status().is_success() => Ok(response),
         Ok(response) => {
             let code = response.status().as_u16();
             let text = error_text(response.into_body()).await;
@@ -75,18 +77,32 @@ pub(crate) async fn handle(
         }
         Err(failure) => Err(failure),
     };
-    let body = match opened {
-        Ok(body) => {
+    let (body, is_framed) = match opened {
+        Ok(response) => {
+            let media_type = response.headers().get(CONTENT_TYPE);
+            let is_framed = media_type.is_some_and(|value| value == FRAMED_MEDIA_TYPE);
             let guard = context.reauthorizer.register(info.grant);
-            Body::new(guard.wrap(body, |_| Bytes::new()))
+            (
+                Body::new(guard.wrap(response.into_body(), |_| Bytes::new())),
+                is_framed,
+            )
         }
         Err(failure) if subresource.name == "log" && matches!(failure.code(), 404 | 503) => {
-            let lines = saved_logs::find(context, &task, &info.params).ok_or(failure)?;
-            log_tails::render(&lines, &info.params, ambient::now())?.into()
+            let tail = saved_logs::find(context, &task, &info.params).ok_or(failure)?;
+            let text = log_tails::render(&tail.lines.0, &info.params, ambient::now())?;
+            if info.params.flag("framed") {
+                (log_tails::framed(text, &tail).into(), true)
+            } else {
+                (text.into(), false)
+            }
         }
         Err(failure) => return Err(failure),
     };
-    let response = response::text(200, body);
+    let mut response = response::text(200, body);
+    if is_framed {
+        let media_type = HeaderValue::from_static(FRAMED_MEDIA_TYPE);
+        response.headers_mut().insert(CONTENT_TYPE, media_type);
+    }
     Ok(match socket {
         Some(socket) => socket
             .binary()
@@ -203,7 +219,8 @@ pub(crate) async fn send_to_agent(
 pub(crate) fn agent_failure(code: u16, name: &str, task: &str, text: &str) -> StatusError {
     match code {
         400 => StatusError::bad_request(text),
-        404 => StatusError::not_found(&GroupResource::new(GROUP, &format!("tasks/{name}")), task),
+        404 => StatusError::not_found(&GroupResource::new(GROUP, &format!("tasks/{name}")), task)
+            .map_messages(|message| format!("{message}: {text}")),
         429 => StatusError::too_many_requests(format!("the task's agent is busy: {text}")),
         _ => StatusError::unavailable(format!(
             "the agent rejected the {name} request ({code}): {text}"

@@ -19,7 +19,7 @@ use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::RequestAttributes;
 use registry::plugins::host_permissions::AGENT_USERS;
-use registry::task_fields::{TaskFields, is_pod_task};
+use registry::task_fields::is_pod_task;
 use serde_json::{Value, json};
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 
@@ -77,7 +77,7 @@ pub(crate) async fn handle(
         pod_container::check_running(&task, &info.params)?;
     }
     let query = request.uri().query().unwrap_or_default();
-    let path = agent_path(&task, subresource, query);
+    let path = agent_path(&task, subresource, &info.params, query)?;
     let subresource = subresource.to_owned();
     let name = name.to_owned();
     let failure = |code, text: &str| agent_proxy::agent_failure(code, &subresource, &name, text);
@@ -248,10 +248,19 @@ async fn splice(client: Upgraded, agent: Upgraded) {
 }
 
 /// `/v1/tasks/UID/ATTEMPT/exec?...`, with the client's query as it is.
-fn agent_path(task: &Value, subresource: &str, query: &str) -> String {
-    let uid = agent_proxy::str_at(task, "/metadata/uid").unwrap_or_default();
-    let attempt = TaskFields::of(task).status.attempt;
-    format!("/v1/tasks/{uid}/{attempt}/{subresource}?{query}")
+fn agent_path(
+    task: &Value,
+    subresource: &str,
+    params: &Params,
+    query: &str,
+) -> Result<String, StatusError> {
+    // Only the pipe of `stoa run` may name an earlier run, whose output it has yet to receive.
+    let run = if subresource == "attach" && params.flag("pipe") {
+        agent_proxy::run_path(task, params)?
+    } else {
+        agent_proxy::run_path(task, &Params::default())?
+    };
+    Ok(format!("{run}/{subresource}?{query}"))
 }
 
 /// Returns the handshake headers to forward to the agent. Drops the bearer token that a browser
@@ -307,10 +316,18 @@ mod tests {
     #[test]
     fn the_request_forwarded_to_the_agent() {
         let task = json!({"metadata": {"uid": "u1"}, "status": {"attempt": 2}});
-        assert_eq!(
-            agent_path(&task, "exec", "command=a%20b&stdout=true"),
-            "/v1/tasks/u1/2/exec?command=a%20b&stdout=true"
-        );
+        for (subresource, query, attempt) in [
+            ("exec", "command=a%20b&stdout=true", 2),
+            ("exec", "pipe=true&attempt=1", 2),
+            ("attach", "pipe=true&attempt=1", 1),
+        ] {
+            let params = Params::parse(query).unwrap();
+            let path = agent_path(&task, subresource, &params, query).unwrap();
+            assert_eq!(
+                path,
+                format!("/v1/tasks/u1/{attempt}/{subresource}?{query}")
+            );
+        }
         let mut client = HeaderMap::new();
         for (name, value) in [
             ("authorization", "Bearer secret"),

@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::wire::LogTail;
+use manifests::wire::{ContainerLogTail, LogTail};
 use objects::params::Params;
 use objects::status::StatusError;
 use objects::{metadata, object};
@@ -39,7 +39,11 @@ pub(super) async fn save(
 }
 
 /// Returns the saved lines of the run and the container that the parameters select.
-pub(super) fn find(context: &ApiContext, task: &Value, params: &Params) -> Option<Vec<u8>> {
+pub(super) fn find(
+    context: &ApiContext,
+    task: &Value,
+    params: &Params,
+) -> Option<ContainerLogTail> {
     let key = log_tails::key(
         metadata::text(task, "namespace"),
         metadata::text(task, "name"),
@@ -53,5 +57,5 @@ pub(super) fn find(context: &ApiContext, task: &Value, params: &Params) -> Optio
     }
     let name = params.other("container").unwrap_or_default();
     let mut all = tail.containers.into_iter();
-    Some(all.find(|one| name.is_empty() || one.name == name)?.lines.0)
+    all.find(|one| name.is_empty() || one.name == name)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::Task;
+use manifests::kinds::{RemovedFilesKind, Task};
 use tokio::sync::mpsc;
 
 use crate::cluster::{ClusterConnection, with_query};
@@ -54,6 +54,31 @@ pub(super) async fn open_archive(
             cluster.to_cli_error(error)
         }
     })
+}
+
+/// Fails if the agent has removed files that the copy of `path` should have. The status is written after
+/// a removal, so call it after the transfer.
+pub(super) async fn check_complete(
+    cluster: &ClusterConnection,
+    name: &str,
+    path: &str,
+) -> CliResult {
+    let paths = TaskPaths::new(cluster, name)?;
+    let inner = in_sandbox(path).unwrap_or(path).trim_start_matches("./");
+    let is_all = matches!(inner, "" | ".");
+    let is_log = !inner.contains('/')
+        && inner
+            .split('.')
+            .any(|part| matches!(part, "stdout" | "stderr"));
+    for (kind, is_copied) in [
+        (RemovedFilesKind::Sandbox, !is_log),
+        (RemovedFilesKind::Logs, is_log || is_all),
+    ] {
+        if is_copied && let Some(why) = task_paths::removal(cluster, &paths, None, kind).await? {
+            return Err(CliError::new(format!("files of task/{name} are missing")).with_cause(why));
+        }
+    }
+    Ok(())
 }
 
 async fn has_pod_ended(cluster: &ClusterConnection, path: &str) -> CliResult<bool> {

@@ -1,15 +1,18 @@
-//! Follows a task: prints why it is pending and the output of each run, until it finishes.
+//! Follows a task: prints why it is pending, and passes each run to the pipe, until it finishes.
 
 use client::ListWatchUpdate;
 use manifests::codec;
+use manifests::dependency::{WorkKind, WorkRef};
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
+use tokio_util::sync::CancellationToken;
 
 use super::collection_path;
+use super::pipe::Pipe;
 use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
-use crate::resume::{self, LogStreamError};
+use crate::wait::blocked::is_confirmed;
 use crate::{final_state, output};
 
 /// Watches one task.
@@ -42,28 +45,29 @@ impl<'a> TaskFollower<'a> {
         }
     }
 
-    /// Prints the output of each run until the task terminates and will not be restarted.
-    pub(super) async fn follow_to_end(mut self) -> CliResult<Task> {
-        let mut next = 0;
+    /// Connects each run to the pipe, until the task terminates and will not be restarted.
+    pub(super) async fn follow_to_end(mut self, pipe: &mut Pipe<'_>) -> CliResult<Task> {
+        let mut current = 0;
         loop {
-            let task = self
-                .wait_until(|task| has_ended(task) || has_started(task, next))
+            let is_over = |task: &Task| has_ended(task) || attempt(task) > current;
+            let mut task = self
+                .wait_until(|task| is_over(task) || has_started(task, current))
                 .await?;
-            let attempt = attempt(&task);
-            // A task that never started has no output.
-            if task
-                .status
-                .is_some_and(|status| status.started_at.is_some())
-            {
-                self.print_output(attempt).await?;
+            if has_started(&task, current) {
+                let over = CancellationToken::new();
+                let ended = async {
+                    let _cancels = over.drop_guard_ref();
+                    // The output of a task that was deleted is still printed.
+                    Ok(self.wait_until(is_over).await)
+                };
+                let relayed = Box::pin(pipe.relay(current, &over));
+                task = tokio::try_join!(relayed, ended)?.1?;
             }
-            next = attempt.saturating_add(1);
-            let task = self
-                .wait_until(|task| has_ended(task) || self::attempt(task) >= next)
-                .await?;
-            if has_ended(&task) {
+            if attempt(&task) <= current {
                 return Ok(task);
             }
+            current += 1;
+            pipe.restart(&task)?;
         }
     }
 
@@ -90,7 +94,14 @@ impl<'a> TaskFollower<'a> {
                 .as_ref()
                 .filter(|task| is_listed && predicate(task))
             {
-                return Ok(task.clone());
+                let work = WorkRef {
+                    kind: WorkKind::Task,
+                    name: self.name.to_owned(),
+                };
+                match final_state::task_result(task) {
+                    Some(result) if !is_confirmed(self.cluster, &work, &result).await => {}
+                    Some(_) | None => return Ok(task.clone()),
+                }
             }
             match self.feed.next().await? {
                 ListWatchUpdate::Reset => (is_listed, self.task) = (false, None),
@@ -145,50 +156,6 @@ impl<'a> TaskFollower<'a> {
             self.last_reason.clone_from(reason);
         }
     }
-
-    /// Streams a run's stdout and stderr to this process's stdout and stderr.
-    async fn print_output(&self, attempt: u32) -> CliResult {
-        let out = self.copy_stream("Stdout", attempt, output::raw);
-        let err = self.copy_stream("Stderr", attempt, output::raw_stderr);
-        let (out, err) = futures::join!(out, err);
-        out.and(err)
-    }
-
-    /// Streams one output of a run, resuming from another server if the connection drops. An
-    /// unreadable log is only a warning, because the task keeps running.
-    async fn copy_stream(
-        &self,
-        stream: &str,
-        attempt: u32,
-        write: impl Fn(&[u8]) -> CliResult,
-    ) -> CliResult {
-        let path = format!(
-            "{}/{}/log",
-            collection_path(self.cluster, "tasks"),
-            self.name
-        );
-        let attempt = attempt.to_string();
-        let params = [
-            ("stream", stream),
-            ("follow", "true"),
-            ("attempt", &attempt),
-        ];
-        let path = with_query(&path, &params);
-        match resume::copy_log(self.cluster, || self.cluster.stream(&path), write).await? {
-            None => {}
-            Some(LogStreamError::Rejected(refused)) => {
-                output::warn(&[format!(
-                    "cannot read the log: {}",
-                    self.cluster.to_cli_error(refused).text()
-                )]);
-            }
-            Some(LogStreamError::Interrupted(why)) => {
-                let again = format!("`stoa logs {}` shows the full log", self.name);
-                output::warn(&[format!("the log stream was interrupted: {why}; {again}")]);
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Returns true if the task has terminated and will not be restarted.
@@ -201,12 +168,18 @@ fn attempt(task: &Task) -> u32 {
     task.status.as_ref().map_or(0, |status| status.attempt)
 }
 
-/// Returns true once this attempt or a later one has started.
+/// Returns true if the command of this attempt has started. Otherwise the attempt has no output.
 fn has_started(task: &Task, attempt: u32) -> bool {
-    let state = task.status.as_ref().map(|status| status.state);
-    let waits = matches!(
-        state.unwrap_or_default(),
-        TaskState::Pending | TaskState::Staging | TaskState::Starting
-    );
-    !waits && self::attempt(task) >= attempt
+    let Some(status) = &task.status else {
+        return false;
+    };
+    if status.attempt == attempt {
+        return status.started_at.is_some() && status.state != TaskState::Pending;
+    }
+    // A run that the status no longer lists may have started.
+    let earlier = status
+        .earlier_runs
+        .iter()
+        .find(|run| run.attempt == attempt);
+    earlier.map_or(status.attempt > attempt, |run| run.started_at.is_some())
 }

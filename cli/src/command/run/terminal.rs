@@ -12,12 +12,11 @@ use manifests::lifecycle::TaskState;
 use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::attached::{exit_with_task_status, stop_or_warn};
 use super::follow::TaskFollower;
-use super::{exit_with_task_status, stop_task};
 use crate::cluster::ClusterConnection;
 use crate::command::task_stream::{self, LocalStreams};
-use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::output;
+use crate::exit::{CliError, CliResult};
 use crate::runtime;
 
 /// The placeholder: reads a number and exits with it.
@@ -38,10 +37,10 @@ const EXIT_SIGHUP: u8 = 129;
 /// Flags for running the command interactively.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct InteractiveFlags {
-    /// Pass standard input to the command. -i and -t need /bin/sh in the image
+    /// Pass standard input to the command even if it is a terminal
     #[arg(short = 'i', long, visible_alias = "interactive")]
     stdin: bool,
-    /// Allocate a terminal, e.g. `-it -- bash`
+    /// Allocate a terminal, e.g. `-it -- bash`; needs /bin/sh in the image
     #[arg(short, long)]
     tty: bool,
 }
@@ -61,7 +60,7 @@ impl InteractiveFlags {
 /// The restart policy is not `Never`: a restarted task would have no terminal attached.
 pub(super) fn install_placeholder(spec: &mut Map<String, Value>) -> CliResult<Vec<String>> {
     if spec.get("restartPolicy").is_some_and(|it| it != "Never") {
-        let hint = "omit --restart, or -i and -t";
+        let hint = "omit --restart, or -t";
         return Err(CliError::usage("an interactive task cannot be restarted").hint(hint));
     }
     let mut words = Vec::new();
@@ -126,14 +125,7 @@ pub(super) async fn run_interactive(
         return exit_with_task_status(name, &task);
     }
 
-    if let Err(failure) = stop_task(cluster, name).await
-        && failure.code() != CliExitCode::NotFound
-    {
-        output::warn(&[format!(
-            "task/{name} may still be running: {}",
-            failure.text()
-        )]);
-    }
+    stop_or_warn(cluster, name).await;
     task_stream::exit_with(result?)?;
     Err(CliError::new(format!(
         "the command exited with 0, but task/{name} was stopped"

@@ -123,6 +123,7 @@ fn different_value(field: &str) -> Value {
         "initContainers" | "containers" => json!([{ "name": "side", "command": ["true"] }]),
         "imagePullPolicy" => json!("Never"),
         "imagePullSecrets" => json!([{ "name": "registry" }]),
+        "attach" => json!({ "stdin": true }),
         "maxRunTime" => json!("1h"),
         "after" => json!({ "end": ["task/other"] }),
         field => panic!("say here how spec.{field} of a task may change"),

@@ -41,7 +41,10 @@ fn the_end_of_a_log_outlives_its_host_and_the_leader() {
 
         assert_eq!(prints(&cluster, "logs task/task", "done").await?, "done\n");
         assert_eq!(stoa(&cluster, "logs lines --tail=1").await?, "100000\n");
-        let line = stoa(&cluster, "logs line").await?;
+        let end = cluster.stoa(&["logs", "line"]).await?;
+        assert_eq!(end.code, Some(1));
+        assert!(end.stderr.contains("keep only its end"), "{}", end.stderr);
+        let line = end.stdout;
         assert!(line.ends_with(",100000\n") && (16_000..16_384).contains(&line.len()));
         assert!(
             !stoa(&cluster, "get pods,tasks -o json")

@@ -114,9 +114,11 @@ async fn check_files(admin: &kube::Client, b: &IsolationClient) -> TestResult<()
 async fn check_terminal(b: &IsolationClient) -> TestResult<()> {
     for (namespace, expected) in [(B, (101, "v5.channel.k8s.io")), (A, (403, "cannot create"))] {
         for run in runs(namespace) {
-            let mut request = IsolationRequest::get(format!("{run}/exec?command=true&stdout=true"));
-            request.transport = IsolationTransport::Channels;
-            expect(b, request, expected).await?;
+            for session in ["exec?command=true&stdout=true", "attach?pipe=true"] {
+                let mut request = IsolationRequest::get(format!("{run}/{session}"));
+                request.transport = IsolationTransport::Channels;
+                expect(b, request, expected).await?;
+            }
         }
     }
     Ok(())

@@ -42,7 +42,7 @@ fn move_output(data_dir: &AgentDataDir, id: &RunId, to: &Path) -> io::Result<()>
     let spec = records.spec().ok().flatten().unwrap_or_default();
     for container in spec.container_spec.iter().flat_map(|run| &run.containers) {
         let own = LogSegments::for_process(&sandbox, records.path(), &container.spec.name);
-        logs.extend(own.map(LogSegments::into_name));
+        logs.extend(own.map(|log| log.name().to_owned()));
     }
     for log in logs {
         let segments = LogSegments::new(&sandbox, records.path(), &log);

@@ -2,9 +2,10 @@
 //!
 //! The command writes to a pipe, and its supervisor copies from the pipe to the files
 //! (`output/pump.rs`). Rotation therefore loses nothing at any write rate, even while the agent is
-//! down. If the disk is full, the command keeps running and the log records how many bytes were
+//! down. If the disk is full, the command keeps running and a marker file shows that output was
 //! dropped.
 
+pub mod attached;
 pub mod instances;
 pub mod pump;
 
@@ -40,16 +41,10 @@ pub struct LogWriter {
     time_index: Option<LogTimeIndex>,
     /// Size of the active segment plus its time index, in bytes.
     size: u64,
-    /// Whether the last byte written was a newline.
-    ends_with_newline: bool,
-    dropped: Option<DroppedOutput>,
-}
-
-/// Output that was dropped because a write failed.
-#[derive(Debug)]
-struct DroppedOutput {
-    bytes: u64,
-    error: io::Error,
+    /// How much output was dropped because a write failed.
+    dropped_bytes: u64,
+    /// Where output was last dropped, until that is recorded.
+    unmarked_drop: Option<LogPosition>,
 }
 
 impl LogWriter {
@@ -66,14 +61,13 @@ impl LogWriter {
             file,
             number,
             size,
-            ends_with_newline: true,
-            dropped: None,
+            dropped_bytes: 0,
+            unmarked_drop: None,
         })
     }
 
     /// Appends the command's output, rotating as needed.
     pub fn append(&mut self, mut bytes: &[u8], now_us: i64) {
-        self.report_dropped(now_us);
         while !bytes.is_empty() {
             let remaining = self.limits.file_bytes.saturating_sub(self.size);
             let (now, later) = bytes.split_at(split_point(bytes, remaining, self.size == 0));
@@ -83,6 +77,7 @@ impl LogWriter {
             self.write(now, now_us);
             bytes = later;
         }
+        self.mark_dropped();
     }
 
     /// Gives the next output its own time index entry, because another stream was written or the
@@ -99,25 +94,16 @@ impl LogWriter {
         (self.number, length)
     }
 
-    /// If output was dropped, writes a marker line with the number of lost bytes to the log,
-    /// provided that there is now disk space for it.
-    pub(crate) fn report_dropped(&mut self, now_us: i64) {
-        let Some(DroppedOutput { bytes, error }) = self.dropped.take() else {
-            return;
-        };
-        let begin = if self.ends_with_newline { "" } else { "\n" };
-        let note = format!("{begin}[stoa: {bytes} bytes of output are missing here: {error}]\n");
-        let Ok(before) = self.file.metadata().map(|file| file.len()) else {
-            return;
-        };
-        let was_at_line = self.ends_with_newline;
-        self.write(note.as_bytes(), now_us);
-        if self.dropped.take().is_some() {
-            // Remove a partially written marker.
-            let _best_effort = self.file.set_len(before);
-            self.ends_with_newline = was_at_line;
-            self.dropped = Some(DroppedOutput { bytes, error });
-        }
+    fn note_dropped(&mut self, bytes: u64) {
+        self.dropped_bytes += bytes;
+        self.unmarked_drop = Some(self.position());
+    }
+
+    /// Lets readers know that output was dropped. If that fails too, the next call retries it.
+    fn mark_dropped(&mut self) {
+        let segments = &self.segments;
+        self.unmarked_drop
+            .take_if(|at| segments.mark_dropped(*at).is_ok());
     }
 
     fn write(&mut self, mut bytes: &[u8], now_us: i64) {
@@ -137,17 +123,11 @@ impl LogWriter {
             match self.file.write(bytes) {
                 Ok(count) => {
                     self.size += count as u64;
-                    self.ends_with_newline = bytes[..count].last() == Some(&b'\n');
                     bytes = &bytes[count..];
                 }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if is_disk_full(&e) && self.remove_oldest() => {}
-                Err(error) => {
-                    let before = self.dropped.take().map_or(0, |lost| lost.bytes);
-                    let bytes = before + bytes.len() as u64;
-                    self.dropped = Some(DroppedOutput { bytes, error });
-                    return;
-                }
+                Err(_no_space) => return self.note_dropped(bytes.len() as u64),
             }
         }
     }
@@ -171,7 +151,11 @@ impl LogWriter {
     fn rotate(&mut self) {
         match self.start_next_segment() {
             Ok(file) => self.file = file,
-            Err(_disk_full) => _ = self.file.set_len(0),
+            Err(_disk_full) => {
+                let (_, length) = self.position();
+                let _best_effort = self.file.set_len(0);
+                self.note_dropped(length);
+            }
         }
         self.size = 0;
     }

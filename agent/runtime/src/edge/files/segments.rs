@@ -67,8 +67,8 @@ impl LogSegments {
     }
 
     /// Returns the log's name.
-    pub(crate) fn into_name(self) -> String {
-        self.name
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Returns the path of the active segment.
@@ -84,6 +84,21 @@ impl LogSegments {
     /// Returns the path of a segment's time index.
     pub fn time_index_path(&self, number: u32) -> PathBuf {
         self.records.join(format!("{}.{number}.times", self.name))
+    }
+
+    /// Records that output was dropped at this position. The offset is the length of a sparse file,
+    /// which needs no disk space.
+    pub fn mark_dropped(&self, (number, offset): LogPosition) -> io::Result<()> {
+        File::create(self.drop_marker(number))?.set_len(offset)
+    }
+
+    /// Returns the last position in a segment at which output was dropped.
+    pub fn dropped_at(&self, number: u32) -> Option<LogPosition> {
+        Some((number, fs::metadata(self.drop_marker(number)).ok()?.len()))
+    }
+
+    fn drop_marker(&self, number: u32) -> PathBuf {
+        self.records.join(format!("{}.{number}.dropped", self.name))
     }
 
     /// Returns all segment numbers in ascending order. The list is never empty, and the last one is
@@ -137,6 +152,7 @@ impl LogSegments {
     pub fn remove(&self, number: u32) -> io::Result<bool> {
         let was_there = remove(&self.rotated(number))?;
         remove(&self.time_index_path(number))?;
+        remove(&self.drop_marker(number))?;
         Ok(was_there)
     }
 }

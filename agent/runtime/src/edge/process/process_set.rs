@@ -241,6 +241,7 @@ impl<'a> SupervisedRun<'a> {
             None => &self.directed.containers[index].stdio,
         };
         let StdioOverride { stdin, outputs } = own.for_child()?;
+        let stdin = self.pump.client_stdin(index)?.or(stdin);
         // A spawn suspends the supervisor until exec, which must not hold up other containers.
         // In a frozen run, the exec waits for the thaw, which may be up to the supervisor.
         let may_spawn = self.containers.len() == 1 && self.freeze_check_at_ms.is_none();
@@ -318,6 +319,13 @@ impl<'a> SupervisedRun<'a> {
         let others = others.chain(self.terminal.watched());
         self.pump.wait(&others.collect::<Vec<_>>(), timeout);
         self.terminal.copy(&mut self.pump, 0);
+        if self
+            .pump
+            .client()
+            .is_some_and(|client| client.is_input_lost())
+        {
+            self.containers.iter().for_each(SupervisedContainer::kill);
+        }
         for (index, own) in self.directed.containers.iter_mut().enumerate() {
             own.stdio.copy(&mut self.pump, index);
         }

@@ -201,6 +201,15 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     // The agent may send SIGKILL without a kill record, for example under resource pressure.
     let is_forced =
         matches!(cause, ExitCause::Signaled { signal, .. } if signal == Signal::SIGKILL as i32);
+    let is_input_lost = process_set
+        .pump
+        .client()
+        .is_some_and(|client| client.is_input_lost());
+    let cause = if is_input_lost {
+        ExitCause::InputLost
+    } else {
+        cause
+    };
     let started_us = process_set.started.as_ref().map(|started| started.at_us);
     let mut end = RunExit {
         stopped: process_set

@@ -342,6 +342,9 @@ fn read_batch(
             break;
         }
     }
+    for gap in merger.take_gaps() {
+        tracing::warn!(gap, "an exported log is incomplete");
+    }
     progress.positions = Some([0, 1].map(|stream| merger.readers[stream].position()));
     if has_ended && batch.len() < BATCH_BYTES_MAX {
         // A collector holds an incomplete line back until its end arrives.

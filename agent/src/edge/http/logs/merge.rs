@@ -80,6 +80,12 @@ impl LogMerger {
         Ok(self.is_at_limit() || self.readers.iter().all(|reader| reader.end.is_some()))
     }
 
+    /// Returns what the readers have found to be missing since the last call.
+    pub(super) fn take_gaps(&mut self) -> Vec<String> {
+        let readers = self.readers.iter_mut();
+        readers.flat_map(|reader| reader.gaps.drain(..)).collect()
+    }
+
     const fn is_at_limit(&self) -> bool {
         self.bytes_left == 0
     }

@@ -22,7 +22,12 @@ pub(super) struct SegmentReader {
     number: u32,
     file: Option<File>,
     offset: u64,
-    has_gap: bool,
+    /// Where this reader began.
+    start: LogPosition,
+    /// The last segment in which it has found that output was dropped or deleted.
+    dropped_in: Option<u32>,
+    /// What it has found to be missing, as sentences for the user.
+    pub(super) gaps: Vec<String>,
     /// Output that was read but not yet taken.
     pending: VecDeque<LogSpan>,
     /// Whether the last read found no output.
@@ -37,8 +42,8 @@ struct LogSpan {
     bytes: Bytes,
 }
 
-/// Text sent in place of log segments that were deleted before a slow client read them.
-const GAP_MARKER: &[u8] = b"[stoa: a part of the output was removed before it could be sent]\n";
+/// Why a segment does not exist any more.
+const REMOVED: &str = "by log rotation or for disk space";
 
 /// Maximum number of spans that are read at once.
 const SPANS_MAX: usize = 256;
@@ -57,10 +62,21 @@ impl SegmentReader {
         let since = options
             .since_us
             .map(|from_us| time_index::position_since(&segments, from_us));
-        let mut begins = [tail, since].into_iter().flatten();
-        let latest = |latest: LogPosition, begin: io::Result<_>| begin.map(|at| latest.max(at));
-        let start = begins.try_fold(start.max((first, 0)), latest)?;
-        Ok(Self::at(segments, start, end))
+        let mut begin = start;
+        // A search that ends at the oldest byte might have gone further.
+        let mut wants_older = start < (first, 0) && options.tail_lines != Some(0);
+        for found in [tail, since].into_iter().flatten() {
+            begin = begin.max(found?);
+            wants_older &= begin <= (first, 0);
+        }
+        let mut reader = Self::at(segments, begin.max((first, 0)), end);
+        if first > 1 && wants_older {
+            let name = reader.segments.name();
+            reader.gaps.push(format!(
+                "the beginning of {name} is missing: its files before number {first} were removed, {REMOVED}"
+            ));
+        }
+        Ok(reader)
     }
 
     fn at(segments: LogSegments, (number, offset): LogPosition, end: Option<LogPosition>) -> Self {
@@ -71,7 +87,9 @@ impl SegmentReader {
             number,
             file: None,
             offset,
-            has_gap: false,
+            start: (number, offset),
+            dropped_in: None,
+            gaps: Vec::new(),
             pending: VecDeque::new(),
             is_idle: false,
         }
@@ -144,13 +162,6 @@ impl SegmentReader {
                 offset: 0,
             },
         };
-        if mem::take(&mut self.has_gap) {
-            self.pending.push_back(LogSpan {
-                start: (0, 0),
-                entry,
-                bytes: Bytes::from_static(GAP_MARKER),
-            });
-        }
         let mut rest = chunk;
         let spans_before = self.pending.len();
         for next in entries.iter().skip(1) {
@@ -190,11 +201,17 @@ impl SegmentReader {
             };
             let mut count = file.read_at(&mut buffer, self.offset)?;
             if count == 0 {
+                if self.dropped_in != Some(self.number) && self.has_dropped_output() {
+                    self.dropped_in = Some(self.number);
+                    self.gaps
+                        .push(self.gap("the agent's disk was full or failed"));
+                }
                 if self.segments.is_active(file)? {
                     if file.metadata()?.len() >= self.offset {
                         return Ok(Bytes::new());
                     }
                     // The command truncated its own log file, so start over.
+                    self.gaps.push(self.gap("its file was truncated"));
                     self.offset = 0;
                     continue;
                 }
@@ -211,6 +228,16 @@ impl SegmentReader {
         }
     }
 
+    /// Whether the writer has dropped output in this reader's part of the current segment.
+    fn has_dropped_output(&self) -> bool {
+        let dropped = self.segments.dropped_at(self.number);
+        dropped.is_some_and(|at| self.start <= at && self.end.is_none_or(|end| at <= end))
+    }
+
+    fn gap(&self, why: &str) -> String {
+        format!("a part of {} is missing: {why}", self.segments.name())
+    }
+
     /// Opens the current segment, or the next one that still exists. Returns false if there is none
     /// yet.
     fn open_segment(&mut self) -> io::Result<bool> {
@@ -220,10 +247,22 @@ impl SegmentReader {
         };
         self.file = self.segments.open(number)?;
         if self.file.is_none() {
+            // Only a segment that has had output has an index.
+            if self.dropped_in != Some(number)
+                && self.segments.time_index_path(number).exists()
+                && !self.segments.active().exists()
+            {
+                self.dropped_in = Some(number);
+                self.gaps.push(self.gap("its file was deleted"));
+            }
             return Ok(false);
         }
         if number > self.number {
-            (self.number, self.offset, self.has_gap) = (number, 0, true);
+            if self.end.is_none_or(|end| (self.number, self.offset) < end) {
+                let why = format!("it was removed before it could be sent, {REMOVED}");
+                self.gaps.push(self.gap(&why));
+            }
+            (self.number, self.offset) = (number, 0);
         }
         self.is_watched = false;
         Ok(true)

@@ -125,8 +125,13 @@ fn read_tail(data_dir: &AgentDataDir, report: &StatusReport) -> Option<LogTail> 
             ..LogReadOptions::default()
         };
         let log = LogStream::open(&sandbox, dir.path(), &name, options).ok()?;
-        let lines = ByteString(log.read_end(LogTail::BYTES_MAX / names.len()).ok()?);
-        Some(ContainerLogTail { name, lines })
+        let (lines, is_cut) = log.read_end(LogTail::BYTES_MAX / names.len()).ok()?;
+        let count = lines.split_inclusive(|byte| *byte == b'\n').count();
+        Some(ContainerLogTail {
+            name,
+            lines: ByteString(lines),
+            whole: !is_cut && (count as u64) < LINES_MAX,
+        })
     });
     let containers: Vec<_> = containers.collect();
     (!containers.is_empty()).then(|| LogTail {

@@ -235,7 +235,7 @@ async fn many_followers_survive_log_rotation() {
 }
 
 #[tokio::test]
-async fn slow_follower_gets_a_gap_marker() {
+async fn a_gap_is_reported_beside_the_output() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path());
     output.append(b"one\n", 1_000);
@@ -244,8 +244,8 @@ async fn slow_follower_gets_a_gap_marker() {
         ..stdout(None, None)
     };
     let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
-    let mut stream = Box::pin(log.into_stream());
-    assert_eq!(stream.next().await.unwrap().unwrap(), "one\n");
+    let mut stream = Box::pin(log.into_parts());
+    assert_eq!(stream.next().await.unwrap().unwrap().bytes, "one\n");
     for line in ["a longer line\n", "another of these\n", "and the last\n"] {
         output.append(line.as_bytes(), 1_000);
     }
@@ -254,12 +254,48 @@ async fn slow_follower_gets_a_gap_marker() {
         assert!(segments.remove(full).unwrap());
     }
     fs::write(dir.path().join("exit"), "{}").unwrap();
-    let rest: Vec<_> = stream.map(|chunk| chunk.unwrap().to_vec()).collect().await;
-    let rest = String::from_utf8(rest.concat()).unwrap();
-    assert!(
-        rest.contains("was removed before it could be sent"),
-        "{rest}"
-    );
+    let rest: Vec<_> = stream.map(Result::unwrap).collect().await;
+    let mut gaps = rest.iter().flat_map(|part| &part.gaps);
+    assert!(gaps.any(|gap| gap.contains("was removed before it could be sent")));
+    assert!(rest.iter().all(|part| !part.bytes.contains(&b'[')));
+
+    for (wanted, is_missing) in [(stdout(None, None), true), (stdout(Some(0), None), false)] {
+        assert_eq!(
+            gaps_of(dir.path(), wanted)
+                .await
+                .concat()
+                .contains("the beginning"),
+            is_missing
+        );
+    }
+}
+
+async fn gaps_of(dir: &Path, wanted: LogReadOptions) -> Vec<String> {
+    let log = LogStream::open(dir, dir, MAIN_PROCESS, wanted).unwrap();
+    log.into_parts()
+        .map(|part| part.unwrap().gaps)
+        .concat()
+        .await
+}
+
+#[tokio::test]
+async fn a_log_that_its_command_has_deleted_is_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    output(dir.path()).append(b"one\n", 1_000);
+    fs::remove_file(dir.path().join("stdout")).unwrap();
+    let gaps = gaps_of(dir.path(), stdout(None, None)).await;
+    assert_eq!(gaps, ["a part of stdout is missing: its file was deleted"]);
+}
+
+#[tokio::test]
+async fn dropped_output_is_a_gap_for_readers_that_pass_it() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("stdout"), "one\ntwo\nthree\n").unwrap();
+    let segments = LogSegments::new(dir.path(), dir.path(), "stdout");
+    segments.mark_dropped((1, 4)).unwrap();
+    let expected = "a part of stdout is missing: the agent's disk was full or failed";
+    assert_eq!(gaps_of(dir.path(), stdout(None, None)).await, [expected]);
+    assert!(gaps_of(dir.path(), stdout(Some(1), None)).await.is_empty());
 }
 
 #[tokio::test]

@@ -11,17 +11,17 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::thread;
 use std::time::Duration;
 
+use client::channel::{STDERR, STDOUT};
+use client::pipe::CHUNK_BYTES;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::LogWriter;
+use super::attached::AttachedClient;
 use crate::LogRotation;
 use crate::edge::files::segments::{LogPosition, LogSegments};
 use crate::edge::kernel::clock;
-
-/// Read buffer size: the default pipe capacity.
-const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Maximum number of reads after a process has exited. This is enough to drain the
 /// largest pipe. Any further data must come from a process outside the run that was given the
@@ -45,6 +45,8 @@ pub struct LogPump {
     pipes: Vec<LogPipe>,
     /// Watches all pipes. Each is registered with its index.
     epoll: Option<OwnedFd>,
+    /// The client that also gets the output of one process, with the index of that process.
+    client: Option<(usize, AttachedClient)>,
 }
 
 /// The pipe of one output stream and its log writer.
@@ -84,6 +86,21 @@ impl LogPump {
         Ok(())
     }
 
+    /// Connects a process's standard streams to a client.
+    pub(crate) fn attach(&mut self, index: usize, client: AttachedClient) {
+        self.client = Some((index, client));
+    }
+
+    pub(crate) fn client(&self) -> Option<&AttachedClient> {
+        self.client.as_ref().map(|(_, client)| client)
+    }
+
+    /// Returns a process's stdin, if the client provides it.
+    pub(crate) fn client_stdin(&self, index: usize) -> io::Result<Option<OwnedFd>> {
+        let own = self.client.as_ref().filter(|(own, _)| *own == index);
+        own.map_or(Ok(None), |(_, client)| client.stdin())
+    }
+
     /// Returns the write ends of a process's stdout and stderr pipes. `index` is the process's
     /// position in the order of [`Self::open`] calls.
     pub fn write_ends(&self, index: usize) -> io::Result<[OwnedFd; 2]> {
@@ -110,6 +127,9 @@ impl LogPump {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_no_memory) => thread::sleep(RETRY_DELAY),
         }
+        if let Some((_, client)) = &mut self.client {
+            client.exchange(clock::now_ms());
+        }
     }
 
     /// Copies all pending output, and returns the ends of a process's stdout and stderr logs. Call
@@ -125,14 +145,17 @@ impl LogPump {
     }
 
     /// Drains the pipes into the log files. Call it after all processes of the run have exited.
-    /// Returns how many bytes are missing without a marker in the logs.
+    /// Returns how many bytes are missing from the logs.
     pub fn finish(mut self) -> u64 {
         self.drain();
-        for source in &mut self.pipes {
-            source.output.report_dropped(clock::now_us());
+        if let Some((_, client)) = self.client.take() {
+            client.finish();
         }
-        let dropped = self.pipes.iter().flat_map(|source| &source.output.dropped);
-        dropped.map(|dropped| dropped.bytes).sum()
+        for source in &mut self.pipes {
+            source.output.mark_dropped();
+        }
+        let outputs = self.pipes.iter().map(|source| &source.output);
+        outputs.map(|output| output.dropped_bytes).sum()
     }
 
     fn drain(&mut self) {
@@ -151,18 +174,24 @@ impl LogPump {
         others: &[BorrowedFd<'_>],
         timeout: Option<Duration>,
     ) -> rustix::io::Result<usize> {
+        let client = self.client();
+        let client_timeout = client.and_then(|client| client.timeout(clock::now_ms()));
+        let timeout = timeout.into_iter().chain(client_timeout).min();
         let timeout = timeout.map(|time| Timespec {
             tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: time.subsec_nanos().into(),
         });
-        let all = self.epoll.iter().map(AsFd::as_fd);
+        // While the pipes are not read, they fill up and block the command.
+        let is_held = client.is_some_and(AttachedClient::is_behind);
+        let all = self.epoll.iter().filter(|_| !is_held).map(AsFd::as_fd);
         let mut all: Vec<PollFd<'_>> = all
             .chain(others.iter().copied())
             .map(|one| PollFd::from_borrowed_fd(one, PollFlags::IN))
+            .chain(client.into_iter().flat_map(AttachedClient::watched))
             .collect();
         poll(&mut all, timeout.as_ref())?;
         drop(all);
-        self.copy_ready()
+        if is_held { Ok(0) } else { self.copy_ready() }
     }
 
     /// Copies one chunk from each readable pipe. Returns the number of those pipes.
@@ -175,7 +204,12 @@ impl LogPump {
         for event in &*ready {
             let data = event.data;
             let number = usize::try_from(data.u64()).unwrap_or_default();
-            self.pipes[number].copy_chunk();
+            let client = self.client.as_mut().filter(|(own, _)| *own == number / 2);
+            self.pipes[number].copy_chunk(|bytes| {
+                if let Some((_, client)) = client {
+                    client.push_output([STDOUT, STDERR][number % 2], bytes);
+                }
+            });
             // The process's other stream.
             self.pipes[number ^ 1].output.end_time_entry();
             epoll::modify(epoll, &self.pipes[number].pipe, data, PIPE_EVENTS)?;
@@ -185,12 +219,13 @@ impl LogPump {
 }
 
 impl LogPipe {
-    /// Copies one chunk from the pipe to the log. Blocks if the pipe is empty.
-    fn copy_chunk(&mut self) {
+    /// Copies one chunk from the pipe to the log and to `also`. Blocks if the pipe is empty.
+    fn copy_chunk(&mut self, also: impl FnOnce(&[u8])) {
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; CHUNK_BYTES];
         // If a signal interrupts the read, the next poll retries it.
         if let Ok((bytes, _rest)) = rustix::io::read(&self.pipe, buffer.as_mut_slice()) {
             self.output.append(bytes, clock::now_us());
+            also(bytes);
         }
     }
 }

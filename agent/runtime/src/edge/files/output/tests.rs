@@ -101,17 +101,14 @@ fn output_dropped_on_full_disk_is_counted_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 1_000, 3);
     output.append(b"before", NOW_US);
-    let reason = || io::Error::from_raw_os_error(Errno::NOSPC.raw_os_error());
-    output.dropped = Some(DroppedOutput {
-        bytes: 7,
-        error: reason(),
-    });
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    let file = std::mem::replace(&mut output.file, full);
+    output.append(b"dropped", NOW_US);
+    output.file = file;
     output.append(b"after\n", NOW_US);
-    let expected = format!(
-        "before\n[stoa: 7 bytes of output are missing here: {}]\nafter\n",
-        reason()
-    );
-    assert_eq!(contents(dir.path()), [expected]);
+    assert_eq!(contents(dir.path()), ["beforeafter\n"]);
+    assert_eq!(output.dropped_bytes, 7);
+    assert!(segments(dir.path()).dropped_at(1).is_some());
 }
 
 #[test]

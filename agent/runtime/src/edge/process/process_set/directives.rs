@@ -11,8 +11,9 @@ use crate::container_spec::{
     ContainerDirective, ContainerHistory, InstanceExit, InstanceExitCause, ProcessPlan,
     ProcessRecord, RunDirectives,
 };
+use crate::edge::files::output::attached::AttachedClient;
 use crate::edge::files::run::RunDir;
-use crate::edge::files::segments::LogSegments;
+use crate::edge::files::segments::{LogSegments, MAIN_PROCESS};
 use crate::edge::kernel::clock;
 use crate::edge::process::container::{ContainerTermination, SupervisedContainer};
 use crate::edge::process::exit_status::ProcessExit;
@@ -171,6 +172,12 @@ impl SupervisedRun<'_> {
         let record = record.transpose()?.flatten().unwrap_or_default();
         let outputs = LogSegments::for_process(&self.spec.sandbox, self.dir.path(), name);
         self.pump.open(outputs, self.spec.log_rotation)?;
+        if let Some(attach) = self.spec.attach
+            && name == MAIN_PROCESS
+        {
+            let client = AttachedClient::listen(self.dir, attach)?;
+            self.pump.attach(self.containers.len(), client);
+        }
         self.lifecycle.add(directive, &record);
         let mut container = SupervisedContainer::new(ProcessPlan {
             name: name.clone(),
