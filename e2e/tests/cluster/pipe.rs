@@ -3,10 +3,11 @@
 //! `STOA_PIPE_BYTES` sets the size of the transfers, and compares their rate with that of `stoa exec`.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::command::{self, CommandOutput};
 use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use tokio::time::Instant;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
