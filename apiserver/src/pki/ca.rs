@@ -147,7 +147,7 @@ impl ClusterCa {
     }
 
     fn self_signed(params: &CertificateParams) -> Result<Self, PkiError> {
-        let key = KeyPair::generate().map_err(failed_to("generate the CA's key"))?;
+        let key = generate_key().map_err(failed_to("generate the CA's key"))?;
         let certificate = params
             .self_signed(&key)
             .map_err(failed_to("sign the CA certificate"))?;
@@ -256,7 +256,7 @@ impl ClusterCa {
         let key = if matches!(subject, CertSubject::Admin) {
             super::keys::generate_rsa()
         } else {
-            KeyPair::generate()
+            generate_key()
         };
         let key = key.map_err(failed_to("make a key"))?;
         let mut params = leaf_params(subject, sans, now_s, key.public_key_raw())?;
@@ -314,7 +314,7 @@ impl ClusterCa {
     /// # Errors
     /// The cryptography library fails.
     pub fn throwaway_request() -> Result<String, PkiError> {
-        let key = KeyPair::generate().map_err(failed_to("make a key"))?;
+        let key = generate_key().map_err(failed_to("make a key"))?;
         let request = CertificateParams::default()
             .serialize_request(&key)
             .map_err(failed_to("make a certificate request"))?;
@@ -456,6 +456,11 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
     digits
         .map(|two| u8::from_str_radix(std::str::from_utf8(two).ok()?, 16).ok())
         .collect()
+}
+
+/// Makes a key on the curve P-256, which every client accepts and which signs tokens as ES256.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 #[cfg(test)]

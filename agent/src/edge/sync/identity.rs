@@ -56,7 +56,9 @@ pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
     let ca_version = read(&pki.join("authority"))?.unwrap_or_default();
     Ok(Some(AgentIdentity {
         certificate,
-        issuer: issuer.map(|hash| base16ct::lower::encode_string(&hash)).unwrap_or_default(),
+        issuer: issuer
+            .map(|hash| base16ct::lower::encode_string(&hash))
+            .unwrap_or_default(),
         ca_version: String::from_utf8_lossy(&ca_version).into_owned(),
         key: PrivateKeyDer::from_pem_slice(&key?).map_err(|e| invalid_pem(&e))?,
         ca: parse_ca_bundle(&ca?)?,
@@ -90,7 +92,7 @@ pub(crate) fn ensure_key(pki: &Path) -> io::Result<KeyPair> {
         let text = String::from_utf8(pem).map_err(io::Error::other)?;
         return KeyPair::from_pem(&text).map_err(io::Error::other);
     }
-    let key = KeyPair::generate().map_err(io::Error::other)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
     write_atomic(&path, key.serialize_pem().as_bytes())?;
     Ok(key)
 }
