@@ -15,17 +15,17 @@ pub fn path_segment(name: &str) -> impl std::fmt::Display {
     utf8_percent_encode(name, ENCODED)
 }
 
-/// Encodes a name, unless it would address a collection or another path. `what` is its role, such
-/// as `namespace`.
+/// Returns a name, unless it would address a collection or another path. `what` is its role, such
+/// as `namespace`. `kube::core::Request` encodes the name.
 ///
 /// The error is a 404, because no object has such a name and a retry cannot help.
-pub(crate) fn checked_segment(what: &str, name: &str) -> kube::Result<String> {
+pub(crate) fn checked_segment<'a>(what: &str, name: &'a str) -> kube::Result<&'a str> {
     let problem = match name {
         "" => Some("may not be empty".to_owned()),
         _ => names::path_segment(name),
     };
     let Some(problem) = problem else {
-        return Ok(path_segment(name).to_string());
+        return Ok(name);
     };
     let message = format!("invalid {what} {name:?}: {problem}");
     let status = Status::failure(&message, "NotFound").with_code(404);
@@ -42,9 +42,8 @@ pub(crate) struct CollectionPath {
 impl CollectionPath {
     /// The objects of the kind `K`, in one namespace or in all.
     pub(crate) fn of<K: kube::Resource<DynamicType = ()>>(namespace: Option<&str>) -> Self {
-        let encoded = namespace.map(|name| path_segment(name).to_string());
         Self {
-            builder: kube::core::Request::new(K::url_path(&(), encoded.as_deref())),
+            builder: kube::core::Request::new(K::url_path(&(), namespace)),
             namespace: namespace.map(str::to_owned),
         }
     }

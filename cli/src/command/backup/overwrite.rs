@@ -198,7 +198,7 @@ async fn users(
 impl ClaimUser {
     fn of<K: Resource<DynamicType = ()>>(cluster: &ClusterConnection, object: &K) -> Self {
         let name = object.name_any();
-        let collection = K::url_path(&(), Some(&path_segment(&cluster.namespace).to_string()));
+        let collection = K::url_path(&(), Some(&cluster.namespace));
         Self {
             label: format!("{}/{name}", K::plural(&())),
             path: format!("{collection}/{}", path_segment(&name)),

@@ -209,7 +209,7 @@ async fn of_kind<K: Resource<DynamicType = ()> + DeserializeOwned>(
     cluster: &ClusterConnection,
     running: impl Fn(&K) -> Option<RunSettings>,
 ) -> CliResult<Vec<StoppableWorkload>> {
-    let collection = K::url_path(&(), Some(&path_segment(&cluster.namespace).to_string()));
+    let collection = K::url_path(&(), Some(&cluster.namespace));
     let mut found = Vec::new();
     for workload in list::<K>(cluster).await? {
         // A Deployment scales its ReplicaSets, and copies its annotations to them.

@@ -10,7 +10,7 @@ use manifests::kinds::Task;
 use manifests::{storage, workload};
 use serde::de::DeserializeOwned;
 
-use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};
+use crate::cluster::{CliRequest, ClusterConnection, items};
 use crate::exit::CliResult;
 
 /// What mounts a claim.
@@ -196,7 +196,7 @@ fn pod_of(template: PodTemplateSpec) -> Pod {
 pub(in crate::command) async fn list<K: Resource<DynamicType = ()> + DeserializeOwned>(
     cluster: &ClusterConnection,
 ) -> CliResult<Vec<K>> {
-    let path = K::url_path(&(), Some(&path_segment(&cluster.namespace).to_string()));
+    let path = K::url_path(&(), Some(&cluster.namespace));
     match cluster.send(CliRequest::get(path)).await {
         Ok(response) => Ok(items(response.value)),
         // An import needs no permission for workloads.

@@ -59,7 +59,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
     /// Reads an object at the resource version in `params`.
     pub async fn get_with(&self, name: &str, params: &GetParams) -> Result<K> {
         let name = checked_segment("name", name)?;
-        let request = self.path.requests()?.get(&name, params);
+        let request = self.path.requests()?.get(name, params);
         fetch(&self.client, request).await
     }
 
@@ -75,7 +75,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         params: &GetParams,
     ) -> Result<PartialObjectMeta> {
         let name = checked_segment("name", name)?;
-        let request = self.path.requests()?.get_metadata(&name, params);
+        let request = self.path.requests()?.get_metadata(name, params);
         fetch(&self.client, request).await
     }
 
@@ -109,10 +109,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
     /// Replaces an object, and returns it as stored.
     pub async fn replace(&self, name: &str, params: &PostParams, object: &K) -> Result<K> {
         let name = checked_segment("name", name)?;
-        let request = self
-            .path
-            .requests()?
-            .replace(&name, params, encode(object)?);
+        let request = self.path.requests()?.replace(name, params, encode(object)?);
         fetch(&self.client, request).await
     }
 
@@ -135,7 +132,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         let request =
             self.path
                 .requests()?
-                .replace_subresource(&subresource, &name, params, encode(object)?);
+                .replace_subresource(subresource, name, params, encode(object)?);
         fetch(&self.client, request).await
     }
 
@@ -147,7 +144,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         patch: &Patch<P>,
     ) -> Result<K> {
         let name = checked_segment("name", name)?;
-        let request = self.path.requests()?.patch(&name, params, patch);
+        let request = self.path.requests()?.patch(name, params, patch);
         fetch(&self.client, request).await
     }
 
@@ -162,14 +159,14 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         let request = self
             .path
             .requests()?
-            .patch_subresource("status", &name, params, patch);
+            .patch_subresource("status", name, params, patch);
         fetch(&self.client, request).await
     }
 
     /// Deletes an object, or starts its deletion.
     pub async fn delete(&self, name: &str, params: &DeleteParams) -> Result<()> {
         let name = checked_segment("name", name)?;
-        let request = self.path.requests()?.delete(&name, params);
+        let request = self.path.requests()?.delete(name, params);
         send(&self.client, request).await.map(drop)
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::exchange;
 use crate::error::{ApiRequestError, error_chain};
-use crate::path::{CollectionPath, checked_segment};
+use crate::path::{CollectionPath, checked_segment, path_segment};
 use crate::recorder::{EventGrouping, EventPolicy, EventRecorder, EventReport};
 
 /// Capacity of the queue. Further Events are dropped.
@@ -103,7 +103,8 @@ async fn write(client: &Client, event: &Event) -> Result<(), ApiRequestError> {
     let path = CollectionPath::of::<Event>(event.metadata.namespace.as_deref());
     let events = &path.requests()?.url_path;
     if event.count > Some(1) {
-        let name = checked_segment("name", &event.name_any())?;
+        let name = event.name_any();
+        let name = path_segment(checked_segment("name", &name)?);
         let patch = Request::patch(format!("{events}/{name}"));
         let patch = patch.header(CONTENT_TYPE, "application/merge-patch+json");
         match send(client, patch, event).await {
