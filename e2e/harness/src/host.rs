@@ -59,8 +59,8 @@ pub fn stoa_binary() -> TestResult<PathBuf> {
     })
 }
 
-/// Returns the `stoa-e2e` binary, which also runs the bare store nodes. In a test, it is next to
-/// the test executable.
+/// Returns the `stoa-e2e` binary, which also runs the bare store nodes. In a test, it is in
+/// the same profile's directory.
 ///
 /// # Errors
 /// Fails if there is none. The message says how to build it.
@@ -74,10 +74,11 @@ pub fn e2e_binary() -> TestResult<PathBuf> {
     })
 }
 
-/// Looks for a program in the running executable's directory and its parent.
+/// Looks for a program in the running executable's directory, and up to Cargo's directory of the profile.
+/// A test is in `PROFILE/build/PACKAGE/HASH/out`.
 fn find_sibling_binary(name: &str) -> TestResult<Option<PathBuf>> {
     let here = std::env::current_exe()?;
-    let dirs = here.ancestors().skip(1).take(2);
+    let dirs = here.ancestors().skip(1).take(5);
     let mut candidates = dirs.map(|dir| dir.join(name));
     Ok(candidates.find(|path| path.is_file()))
 }

@@ -84,8 +84,9 @@ impl ServerCertVerifier for CaHashVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let is_ours =
-            |der: &&CertificateDer<'_>| base16ct::lower::encode_string(&Sha256::digest(der)) == self.ca_hash;
+        let is_ours = |der: &&CertificateDer<'_>| {
+            base16ct::lower::encode_string(&Sha256::digest(der)) == self.ca_hash
+        };
         let ca = intermediates.iter().find(is_ours);
         let ca = ca.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let provider = Arc::clone(&self.provider);

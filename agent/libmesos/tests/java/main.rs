@@ -70,9 +70,10 @@ fn main() -> ExitCode {
 /// Returns the path of the library.
 fn library() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
+    // This program is in `PROFILE/build/PACKAGE/HASH/out`.
     let library = tests
         .ancestors()
-        .nth(2)
+        .nth(5)
         .unwrap()
         .join("examples/libmesos.so");
     assert!(

@@ -10,7 +10,7 @@ use harness::grpc::Consistency;
 use harness::measurement::{milliseconds, percentile, to_f64};
 use harness::{TestError, TestResult, wait};
 use rand::rngs::StdRng;
-use rand::{RngExt, Rng, SeedableRng};
+use rand::{Rng, RngExt};
 use tokio::task::JoinSet;
 
 use crate::store::protocol::{MemberEndpoint, StoreBenchClient};

@@ -6,7 +6,7 @@ use futures::{StreamExt, stream};
 use harness::{TestCluster, TestResult, connect};
 use kube::Client;
 use rand::rngs::StdRng;
-use rand::{RngExt, Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

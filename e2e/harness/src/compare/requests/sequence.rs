@@ -81,7 +81,7 @@ pub(super) fn generate(kinds: &[KindSample], seed: u64) -> (&KindSample, Vec<Req
     let kind = pick(kinds, rng);
     // With few fields, the managers contend for them.
     let all = Vec::from_iter(&kind.fields);
-    let fields: Vec<_> = all.choose_multiple(rng, 4).copied().collect();
+    let fields: Vec<_> = all.sample(rng, 4).copied().collect();
     let steps = (0..STEPS).map(|n| match (n, rng.random_range(0..12)) {
         (0, _) => write(*pick(&WRITES[..2], rng), &kind.object, &fields, rng),
         (3.., 0) => deletion(rng),
@@ -128,7 +128,7 @@ fn write(
     } else {
         rng.random_range(1..=3)
     };
-    let chosen = Vec::from_iter(choices.choose_multiple(rng, count));
+    let chosen = Vec::from_iter(choices.sample(rng, count));
     let fields = chosen.into_iter().map(|(pointer, values)| {
         let is_removal = [MERGE, STRATEGIC].contains(&media) && rng.random_ratio(1, 4);
         let value = if is_removal {
