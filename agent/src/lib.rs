@@ -62,5 +62,6 @@ pub use runtime::edge::process::cgroup::is_about_limits;
 pub use runtime::edge::process::recover::detach_copy;
 pub use runtime::edge::process::stop_all;
 pub use runtime::edge::process::supervise::supervise;
+pub use runtime::script;
 pub use services::{DnsConfig, IngressConfig};
 pub use volume::persistent;

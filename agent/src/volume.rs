@@ -55,7 +55,10 @@ pub(crate) struct ResolvedContent {
 
 /// The ConfigMaps and Secrets that a run needs.
 pub(crate) fn references(pod: &RunContainers) -> TaskReferences {
-    let mut found = TaskReferences::default();
+    let mut found = TaskReferences {
+        variables: pod.sealed_variables().cloned(),
+        ..TaskReferences::default()
+    };
     for container in &pod.containers {
         found.add_container(&container.spec);
     }
@@ -112,7 +115,13 @@ pub(crate) fn resolve_content(
     let sources = inline.as_ref().unwrap_or(sources);
     for run_container in &pod.containers {
         let container = &run_container.spec;
-        let env = environment(container, sources, &implicit_env(container, pod, base_env))?;
+        let sealed = pod
+            .submission_of(&container.name)
+            .and_then(|submission| submission.variables.as_ref());
+        let mut env = sealed.map_or(Ok(BTreeMap::new()), |sealed| sources.variables(sealed))?;
+        let mut implicit = implicit_env(container, pod, base_env);
+        implicit.extend(env.clone());
+        env.extend(environment(container, sources, &implicit)?);
         content.env.insert(container.name.clone(), env);
     }
     for volume in pod.volumes.iter().filter(|volume| is_generated(volume)) {

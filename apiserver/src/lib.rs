@@ -35,6 +35,7 @@ mod leader_api;
 mod memory_server;
 
 mod scope;
+mod sealed_variables;
 
 mod server_annotations;
 

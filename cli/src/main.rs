@@ -97,6 +97,8 @@ mod output;
 
 mod progress;
 
+mod slurm;
+
 mod command;
 
 #[cfg(feature = "server")]
@@ -126,6 +128,9 @@ fn main() -> ExitCode {
 fn main() -> ExitCode {
     // The first allocation would take a huge page. A supervisor enables them again for its tasks.
     malloc::HeapMode::Compact.apply();
+    if let Some(code) = slurm::commands::main() {
+        return code;
+    }
     let mut words = std::env::args_os();
     // A task's supervisor is long-lived and must stay small, so it starts no runtime and no
     // argument parser.

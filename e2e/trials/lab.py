@@ -139,9 +139,14 @@ def jobs_run_as_their_owners() -> None:
     refused("bob", "stoa cp long:stdout copy", "only that user")
     ann("stoa cancel long")
     for name, flags in [("edited", ""), ("edited-array", "--array 1")]:
-        refused("ann", f"stoa run {name} {flags} -w /tmp -- sh -c 'echo as $(id -un); false'", "")
-        user("bob", f"stoa rerun {name}")
-    wait("a colleague's reruns", lambda: user("bob", "stoa logs edited; stoa logs edited-array").stdout.count("as bob") == 2)
+        refused("ann", f"TOKEN=hers stoa run {name} {flags} -w /tmp -- sh -c 'echo as $(id -un) ${{#TOKEN}}; false'", "")
+        refused("bob", f"stoa rerun {name}", "variables of ann")
+        ann(f"stoa logs {name} | grep 'as ann 4'")
+        user("bob", f"TOKEN=his stoa rerun {name} --export=ALL")
+    wait("a colleague's reruns", lambda: user("bob", "stoa logs edited; stoa logs edited-array").stdout.count("as bob 3") == 2)
+    check("hers" not in user("bob", "stoa get tasks,pods,jobs,events -o yaml").stdout, "a colleague reads the variables")
+    login = "#!/bin/bash -l\n#SBATCH -n2 -o private.out\nsrun id -un"
+    expect(ann("umask 077; stoa run --script <(cat); stat -c %a private.out", login).split(), ["ann", "ann", "600"])
     check("no job runs as" in attempt("stoa run --as root -n wheel -- id 2>&1; true"), "a job runs as root")
 
 
@@ -190,7 +195,7 @@ def a_broken_card_is_avoided_and_named() -> None:
 def members_start_and_stop_together() -> None:
     ann("stoa run pair --nodes 2 --script <(cat)", EXCHANGE)
     check(re.search(r"2 1 10.0.0.[45],10.0.0.[45]", ann("stoa logs pair_0")), ann("stoa logs pair"))
-    ann("stoa run bridged -n other --nodes 2 --script <(cat)", EXCHANGE)
+    ann("stoa run bridged -n other --sandbox --nodes 2 --script <(cat)", EXCHANGE)
 
     failing = "echo $RANK >>starts; test -e repaired && exit; [ $RANK = 0 ] && sleep 600; until grep -q 0 starts; do sleep 0.1; done; false"
     refused("ann", f"stoa run half --nodes 2 --gpus 4 --script <(echo '{failing}')", "job/half is")

@@ -8,6 +8,7 @@ REGEX selects scripts by name. Each gets a verdict:
 
     same        both systems give the same result, which may be a failure or a refusal
     refused     only Stoa does not accept the script
+    accepted    Slurm refuses the file because it has no `#!` line, and Stoa runs it in bash, as its manual says
     failed      the job fails under Stoa, and has another result under Slurm
     DIFFERENT   the job succeeds under Stoa with another result, never ends, or submits work to Slurm. The exit code is 1
 
@@ -278,6 +279,8 @@ def judge(ann: Submitter) -> tuple[str, list[str]]:
         return "DIFFERENT", ["Stoa's job has submitted a job to Slurm", *found]
     if not found:
         return "same", []
+    if slurm.state is State.REFUSED and not text.startswith("#!"):
+        return "accepted", found
     verdict = {State.REFUSED: "refused", State.FAILED: "failed"}.get(stoa.state, "DIFFERENT")
     return verdict, found + stoa.remark.splitlines()
 

@@ -36,6 +36,8 @@ pub(crate) mod ability;
 
 pub mod namespace_uid;
 
+pub mod submission;
+
 pub mod submitter;
 
 pub mod gpu;
@@ -87,6 +89,7 @@ pub use mesos_container::{
 };
 pub use offer::{Acceptance, AcceptedTask, Launched, Offer, OfferPhase, OfferSpec, Refusal};
 pub use offer::{Conversion, OfferStatus, OfferedReservation, OfferedVolume};
+pub use plain_command::escape_references;
 pub use pool::{
     Preemption, QueuePolicy, Quota, ResourcePool, ResourcePoolSpec, ResourcePoolStatus, Strategy,
 };

@@ -52,6 +52,9 @@ pub mod pod_group;
 pub mod ports;
 
 #[doc(hidden)]
+pub mod signal;
+
+#[doc(hidden)]
 pub mod sizes;
 
 pub mod condition;

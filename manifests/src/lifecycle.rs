@@ -15,7 +15,7 @@ use std::fmt;
 pub use changes::{CHANGES, Effect, SpecChangeRule, restarting_fields};
 #[doc(hidden)]
 pub use end::{
-    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, OOM_KILLED, SPEC_CHANGED, is_success,
+    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, OOM_KILLED, REQUEUED, SPEC_CHANGED, is_success,
     terminal_conditions,
 };
 #[doc(hidden)]

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
     ProjectedVolumeSource,
 };
 
+use crate::kinds::submission::SealedVariables;
 use crate::kinds::{TaskSpec, Volume};
 
 /// The objects that a task references, all in its own namespace.
@@ -18,13 +19,18 @@ pub struct TaskReferences {
     pub secrets: BTreeSet<String>,
     /// True if the task reads its own labels or annotations through the downward API.
     pub metadata: bool,
+    /// The submitter's variables.
+    pub variables: Option<SealedVariables>,
 }
 
 impl TaskReferences {
     /// Collects all references of a task.
     #[must_use]
     pub fn from_spec(task: &TaskSpec) -> Self {
-        let mut found = Self::default();
+        let mut found = Self {
+            variables: task.sealed_variables().cloned(),
+            ..Self::default()
+        };
         found.add_env_from(&task.env_from);
         for container in task.all_containers() {
             found.add_container(container);
@@ -43,7 +49,10 @@ impl TaskReferences {
     /// Returns true if the task references nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.config_maps.is_empty() && self.secrets.is_empty() && !self.metadata
+        self.config_maps.is_empty()
+            && self.secrets.is_empty()
+            && !self.metadata
+            && self.variables.is_none()
     }
 
     /// Adds the references of one container.

@@ -12,7 +12,8 @@ mod shared_names;
 use serde::{Deserialize, Serialize};
 
 pub use config::{
-    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
+    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, SealRequest, TaskConfigResult,
+    config_key,
 };
 pub use csi::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 pub use image_archive::{ArchivedImage, ArchivedImageList};

@@ -41,6 +41,9 @@ pub const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 /// The annotation of a Job's Pod with the number of earlier failures of its index.
 pub const INDEX_FAILURES_KEY: &str = "batch.kubernetes.io/job-index-failure-count";
 
+/// The same for the failures that the Job's policy has ignored.
+pub const INDEX_IGNORED_FAILURES_KEY: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+
 /// The label with the name of a Pod's Job.
 pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 

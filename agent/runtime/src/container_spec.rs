@@ -10,12 +10,14 @@ mod directives;
 mod from_task;
 mod hooks;
 mod policy;
+mod submission;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
+use manifests::kinds::submission::Submission;
 use manifests::kinds::{MesosContainer, MesosTerminal, PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +30,7 @@ pub use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;
 use super::confine::rootfs::{DeviceFile, DeviceHook, RootfsBase, RootfsMount};
 use super::limits::CgroupLimits;
+use super::script::{PreparedScript, ScriptPlan};
 
 /// The name of the volume that holds a Pod's `/dev/shm`. Other volumes have lower-case names.
 pub const SHM_VOLUME: &str = "SHM";
@@ -86,6 +89,9 @@ pub struct RunContainers {
     /// The run's `maxRunTime`, or the limit that its pool imposes, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_max_ms: Option<u64>,
+    /// The task's `submission`, without the ciphertext of its variables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submission: Option<Box<Submission>>,
     /// The Pod's own settings, if the task runs a Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Box<PodSettings>>,
@@ -246,6 +252,9 @@ pub struct PreparedResources {
     /// The contents of the run's `localhostProfile` seccomp profiles, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub profiles: BTreeMap<String, String>,
+    /// The files of the run's batch script, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<PreparedScript>,
 }
 
 /// An image that is unpacked on this host.
@@ -359,6 +368,9 @@ pub struct ProcessPlan {
     /// Whether `PATH` has a value from a Secret, which messages must not show.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_secret_path: bool,
+    /// Set if the command runs a batch script.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<ScriptPlan>,
 }
 
 /// The PID namespace of a container.

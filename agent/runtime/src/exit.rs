@@ -246,6 +246,11 @@ impl RunExit {
     /// Returns the stop that has ended the run. One that came after the command's exit changes nothing.
     #[must_use]
     pub fn effective_stop(&self, killed: Option<StopReason>) -> Option<StopReason> {
+        // Scripts requeue themselves when they get SIGTERM for their time limit or a preemption. Only a
+        // user's request is final.
+        if self.stopped == Some(StopReason::Requeued) && killed != Some(StopReason::Requested) {
+            return self.stopped;
+        }
         // In a shutdown, the init system may signal the command before the supervisor knows of any stop.
         let has_effect = |stop: &StopReason| !self.before_stop || *stop == StopReason::AgentStopped;
         killed.filter(has_effect).or_else(|| self.stop_reason())

@@ -15,6 +15,7 @@ mod pod;
 mod pod_lifecycle;
 mod privileges;
 mod profile;
+mod script;
 mod secrets;
 mod volumes;
 
@@ -133,7 +134,8 @@ impl PlanContext<'_> {
         }
         let working_dir = self.working_dir();
         let steps = self.steps(&mut privileges, &working_dir, features)?;
-        let command = self.command(&env)?;
+        let mut command = self.command(&env)?;
+        let script = self.plan_script(&mut command, &mut env);
         let own_pids = self.has_init_process(&command);
         let mesos = if container.name == MAIN {
             self.spec.mesos.as_ref()
@@ -159,6 +161,7 @@ impl PlanContext<'_> {
             stops_children: own_pids || self.image.is_none(),
             secret_program: self.secret_program(),
             has_secret_path: self.has_secret_path(),
+            script,
             env,
         })
     }

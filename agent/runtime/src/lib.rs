@@ -26,6 +26,7 @@ mod limits;
 mod process_set;
 pub(crate) mod program;
 mod requests;
+pub mod script;
 mod spec;
 mod start_blocker;
 pub mod stop;

@@ -7,6 +7,7 @@ mod parent;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use manifests::duration::Span;
 use manifests::kinds::{Attach, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use manifests::restore::PodOrigin;
@@ -321,7 +322,14 @@ impl RunSpec {
             of: RlimitResource::OpenFiles,
             to,
         }));
-        steps.push(IsolationStep::Umask { mask: 0o022 });
+        let submission = self
+            .container_spec
+            .as_ref()
+            .and_then(|run| run.submission.as_ref());
+        let mask = submission
+            .and_then(|submission| submission.umask)
+            .unwrap_or(0o022);
+        steps.push(IsolationStep::Umask { mask });
         confine::check_supported(&steps, features).map(|()| steps)
     }
 
@@ -398,6 +406,17 @@ impl RunSpec {
     #[must_use]
     pub fn run_max_ms(&self) -> Option<u64> {
         self.container_spec.as_ref()?.run_max_ms
+    }
+
+    /// Returns the run's time limit, or its Pod's deadline if that is shorter.
+    #[must_use]
+    pub fn time_limit(&self) -> Option<Span> {
+        let of_pod = self.pod().and_then(|pod| pod.active_deadline);
+        self.run_max_ms()
+            .map(Span::from_ms)
+            .into_iter()
+            .chain(of_pod)
+            .min()
     }
 
     /// Raises the run's time limit, if it has a shorter one. Returns true if it did.

@@ -1,6 +1,6 @@
 //! Why and how a run is stopped before it exits on its own.
 
-use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED};
+use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, REQUEUED, SPEC_CHANGED};
 use serde::{Deserialize, Serialize};
 
 /// The default grace period, as in Mesos.
@@ -51,6 +51,8 @@ pub enum StopReason {
     Requested,
     /// The task's spec changed and needs a new process, or the servers have evicted the run.
     SpecChanged,
+    /// The run's script has called `scontrol requeue`.
+    Requeued,
     /// The agent is shutting down and stopping its tasks.
     AgentStopped,
     /// The host rebooted.
@@ -88,7 +90,11 @@ impl StopReason {
             | Self::Evicted
             | Self::DiskLimit
             | Self::ExecutorTerminated => true,
-            Self::Requested | Self::SpecChanged | Self::AgentStopped | Self::AgentRebooted => false,
+            Self::Requested
+            | Self::SpecChanged
+            | Self::Requeued
+            | Self::AgentStopped
+            | Self::AgentRebooted => false,
         }
     }
 
@@ -98,6 +104,7 @@ impl StopReason {
         match self {
             Self::Requested => KILL_REQUESTED,
             Self::SpecChanged => SPEC_CHANGED,
+            Self::Requeued => REQUEUED,
             Self::AgentStopped => AGENT_STOPPED,
             Self::AgentRebooted => AGENT_REBOOTED,
             Self::Unhealthy => UNHEALTHY,
@@ -113,6 +120,7 @@ impl StopReason {
         match self {
             Self::Requested => "stopped on request",
             Self::SpecChanged => "stopped because the task was changed or evicted",
+            Self::Requeued => "the script has requeued itself",
             Self::AgentStopped => "stopped together with its agent",
             Self::AgentRebooted => "the host restarted during the run",
             Self::Unhealthy => "stopped because one of its probes failed",
@@ -128,6 +136,7 @@ impl StopReason {
         match self {
             Self::Requested => "stopped on request before its command was started",
             Self::SpecChanged => "the task was changed or evicted before its command was started",
+            Self::Requeued => self.message(),
             Self::AgentStopped => "its agent was stopped before the command was started",
             Self::AgentRebooted => "the host restarted before the command was started",
             Self::Unhealthy => "one of its probes failed before the command was started",

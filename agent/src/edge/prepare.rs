@@ -88,6 +88,7 @@ pub(crate) struct RunPreparer {
     /// Serializes the downloads of archives per image name.
     archive_locks: KeyedMutex<()>,
     hidden_dir: Option<PathBuf>,
+    program: PathBuf,
 }
 
 /// Configuration of the [`RunPreparer`].
@@ -111,6 +112,8 @@ pub(crate) struct PreparerConfig {
     pub(crate) services: Arc<ServiceNetwork>,
     /// A directory that containers do not see when they mount one of its parents.
     pub(crate) hidden_dir: Option<PathBuf>,
+    /// Stoa's program, which provides Slurm's commands to scripts.
+    pub(crate) program: PathBuf,
 }
 
 impl fmt::Debug for RunPreparer {
@@ -131,6 +134,7 @@ impl Default for PreparerConfig {
             client: LazyClient::default(),
             services: Arc::default(),
             hidden_dir: None,
+            program: PathBuf::new(),
         }
     }
 }
@@ -184,6 +188,7 @@ impl RunPreparer {
             locks: KeyedMutex::default(),
             archive_locks: KeyedMutex::default(),
             hidden_dir: config.hidden_dir,
+            program: config.program,
         })
     }
 

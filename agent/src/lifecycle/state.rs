@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
 use runtime::container_spec::{
     ContainerDirective, ContainerRole, PlanOrigin, PreparedResources, ProcessPlan, ProcessRecord,
     RunContainer, RunDirectives, UnhealthyInstance, top_layer,
@@ -109,7 +108,7 @@ impl LifecycleState {
     /// Records the run's start time, in Unix microseconds. Only the first call counts.
     pub(crate) fn on_started(&mut self, at_us: i64, now: ProbeTime) {
         // Only a Pod can get a time limit later. For another run, the record would be a needless write.
-        if self.own.spec.pod().is_none() && self.time_limit().is_none() {
+        if self.own.spec.pod().is_none() && self.own.spec.time_limit().is_none() {
             return;
         }
         let active_ms = now.us.saturating_sub(at_us).max(0) / 1_000;
@@ -278,7 +277,7 @@ impl LifecycleState {
     /// Returns a failure if the run has just exceeded its deadline.
     pub(crate) fn check_deadline(&mut self, now: ProbeTime) -> Option<RunFailure> {
         self.deadline_ms().filter(|at_ms| *at_ms <= now.ms)?;
-        let limit = self.time_limit()?;
+        let limit = self.own.spec.time_limit()?;
         let message = match self.own.spec.pod() {
             Some(pod) if pod.active_deadline == Some(limit) => {
                 format!("the Pod was active for longer than its deadline of {limit}")
@@ -418,14 +417,13 @@ impl LifecycleState {
             return None;
         }
         let since_ms = self.own.directives.active_since_ms?;
-        Some(self.time_limit()?.ms().saturating_add_signed(since_ms))
-    }
-
-    fn time_limit(&self) -> Option<Span> {
-        let run = self.own.spec.container_spec.as_ref()?;
-        let of_task = run.run_max_ms.map(Span::from_ms);
-        let of_pod = run.pod.as_ref().and_then(|pod| pod.active_deadline);
-        of_task.into_iter().chain(of_pod).min()
+        Some(
+            self.own
+                .spec
+                .time_limit()?
+                .ms()
+                .saturating_add_signed(since_ms),
+        )
     }
 
     fn directive(&mut self, name: &str) -> Option<&mut ContainerDirective> {

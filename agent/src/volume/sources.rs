@@ -7,6 +7,7 @@ use std::sync::Arc;
 use image::login::{PullSecret, PullSecretContent};
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
 use manifests::codec;
+use manifests::kinds::submission::SealedVariables;
 use manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
 use manifests::wire::{ConfigData, config_key};
 use runtime::container_spec::RunContainers;
@@ -100,6 +101,29 @@ impl ConfigSources {
             Arc::make_mut(&mut sources.objects).insert(key, secret);
         }
         Ok(Some(sources))
+    }
+
+    /// Returns the submitter's variables.
+    pub(super) fn variables(
+        &self,
+        sealed: &SealedVariables,
+    ) -> Result<BTreeMap<String, String>, VolumeConfigError> {
+        let key = config_key(
+            SealedVariables::PLURAL,
+            &self.identity.namespace,
+            &sealed.name(),
+        );
+        let found = self
+            .objects
+            .get(&key)
+            .map(|variables| variables.text.clone());
+        found.ok_or_else(|| {
+            VolumeConfigError::Invalid(format!(
+                "the servers cannot decrypt the variables of {}: they are from another namespace or cluster, or \
+                 their key is gone; `stoa rerun --export=ALL` replaces them",
+                sealed.user
+            ))
+        })
     }
 
     /// Returns the named ConfigMap or Secret, or `None` if it is optional and missing.

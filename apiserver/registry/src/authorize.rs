@@ -314,7 +314,7 @@ pub fn is_superuser(user: &User) -> bool {
         .any(|group| user.is_in(group))
 }
 
-/// True for the requests that the console needs of every user. Their handlers return only what is
+/// True for the requests that the console and `stoa run` need of every user. Their handlers return only what is
 /// the user's own, or what the user may list.
 fn is_self_service(request: &RequestAttributes) -> bool {
     request.group == GROUP
@@ -322,8 +322,10 @@ fn is_self_service(request: &RequestAttributes) -> bool {
         && request.subresource.is_empty()
         && matches!(
             (&*request.verb, &*request.resource),
-            ("create", "consolelinks" | "manifestreviews")
-                | ("list" | "delete", "consolesessions")
+            (
+                "create",
+                "consolelinks" | "manifestreviews" | "sealedvariables"
+            ) | ("list" | "delete", "consolesessions")
                 | ("list", "selfnamespaces" | "search" | "gpus")
         )
 }

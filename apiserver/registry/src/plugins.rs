@@ -62,6 +62,8 @@ pub(crate) mod storage;
 
 pub(crate) mod submitter;
 
+pub(crate) mod variables;
+
 pub(crate) mod workload;
 
 use objects::status::StatusError;

@@ -116,10 +116,7 @@ impl Vault {
         if item.value.first() != Some(&seal::LAYOUT) {
             return item;
         }
-        let opened = seal::key_id(&item.value)
-            .and_then(|id| self.key(id))
-            .and_then(|key| key.open(&item.key, &item.value));
-        match opened {
+        match self.open_value(&item.key, &item.value) {
             Some(value) => KvItem { value, ..item },
             None => {
                 let key = String::from_utf8_lossy(&item.key).into_owned();
@@ -127,6 +124,12 @@ impl Vault {
                 item
             }
         }
+    }
+
+    /// Decrypts what a data key has sealed for this store key.
+    #[must_use]
+    pub fn open_value(&self, store_key: &[u8], sealed: &[u8]) -> Option<Bytes> {
+        self.key(seal::key_id(sealed)?)?.open(store_key, sealed)
     }
 
     /// Returns the change with its objects decrypted.

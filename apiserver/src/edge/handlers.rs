@@ -42,5 +42,6 @@ pub(crate) mod stoa_routes;
 pub(crate) mod token_request;
 mod top;
 mod usage_history;
+mod variables;
 mod view;
 pub(crate) mod watch;

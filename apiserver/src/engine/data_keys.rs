@@ -2,13 +2,15 @@
 //! object, and rotates them on request. It then re-encrypts, in batches, the objects that use older
 //! keys.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use jiff::Timestamp;
 use objects::keys;
 use objects::status::StatusError;
 use registry::ids::IdSequence;
 use registry::staged_txn::StagedTxn;
-use registry::vault::seal::SECRET_BYTES;
+use registry::vault::seal::{DataKey, SECRET_BYTES};
 use registry::write::WriteContext;
 use ring::rand::{SecureRandom, SystemRandom};
 use store::{KvItem, Txn, TxnGuard, TxnOp, TxnOutcome};
@@ -42,6 +44,25 @@ impl ApiEngine {
             self.add_primary_key(None, request, u32::MAX).await?;
         }
         Ok(())
+    }
+
+    /// Returns the data key that encrypts, after creating the first one if necessary.
+    ///
+    /// # Errors
+    /// As for `rotate_data_key`.
+    pub(crate) async fn primary_data_key(
+        &self,
+        now: Timestamp,
+        seed: u128,
+    ) -> Result<Arc<DataKey>, StatusError> {
+        let ring = || self.store.view().get(&keys::data_keys());
+        if ring().is_none() {
+            self.ensure_data_key(&request(now, seed, 0)).await?;
+            self.store.barrier().await?;
+        }
+        let ring = ring()
+            .ok_or_else(|| StatusError::unavailable("there is no data key yet: try again"))?;
+        self.vault.primary(&ring)
     }
 
     /// Creates a new data key and re-encrypts everything with it. Reads and writes continue on all

@@ -2,17 +2,19 @@
 //! wait for it go on when it succeeds.
 
 mod changes;
-mod script;
+mod submission;
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::duration::Span;
+use manifests::kinds::submission::SealedVariables;
 use manifests::kinds::{Task, TaskGroup};
-use manifests::workload::{RERUN_ANNOTATION, is_array, job_has_peers, peer_variable_names};
+use manifests::workload::{RERUN_ANNOTATION, is_array};
 use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
-use super::run::{ACCOUNT_VARIABLES, Colleague, check_template, is_interactive};
+use self::submission::SubmissionChanges;
+use super::run::{check_template, is_interactive, set_submission};
 use super::work;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
@@ -56,20 +58,14 @@ async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) 
     if indexes.is_none() {
         require_failure(&work, &object)?;
     }
-    let mut provided = Vec::new();
-    if changes.has_script() && Colleague::find(cluster).await?.is_some() {
-        provided.extend(ACCOUNT_VARIABLES);
+    let mut of_submission = changes.of_submission();
+    if let Some(export) = &changes.export {
+        of_submission.variables = Some(submission::seal_variables(cluster, export, &object).await?);
     }
-    if work.kind == WorkKind::Job && job_has_peers(&decode(&object)?) {
-        provided.extend(peer_variable_names());
-    }
-    let object = changes
-        .of_script(provided)
-        .prepare(work.kind, object.clone())?;
     let patch = match work.kind {
-        WorkKind::Task => task_patch(decode(&object)?, changes),
-        WorkKind::TaskGroup => group_patch(decode(&object)?, changes),
-        WorkKind::Job => job_patch(decode(&object)?, changes),
+        WorkKind::Task => task_patch(decode(&object)?, changes, &of_submission),
+        WorkKind::TaskGroup => group_patch(decode(&object)?, changes, &of_submission),
+        WorkKind::Job => job_patch(decode(&object)?, changes, &of_submission),
     };
     let mut patch = patch.map_err(|problem| CliError::new(problem).at(&work.to_string()))?;
     patch["metadata"]["uid"] = json!(ObjectIdentity::of(&object).uid);
@@ -116,45 +112,84 @@ fn require_failure(work: &WorkRef, object: &Value) -> CliResult {
     }
 }
 
-fn task_patch(mut task: Task, changes: &RerunChanges) -> Result<Value, &'static str> {
+fn task_patch(
+    mut task: Task,
+    changes: &RerunChanges,
+    of_submission: &SubmissionChanges<'_>,
+) -> Result<Value, String> {
     if task.spec.pod.is_some() {
-        return Err("it is a Pod, which runs only once; rerun its Job");
+        return Err("it is a Pod, which runs only once; rerun its Job".to_owned());
     }
     if is_interactive(&task) {
-        return Err("it was interactive; start it again with `stoa run`");
+        return Err("it was interactive; start it again with `stoa run`".to_owned());
     }
     if task.spec.mesos.is_some() {
-        return Err("only its Mesos framework can launch it again");
+        return Err("only its Mesos framework can launch it again".to_owned());
     }
+    let before = json!(task.spec);
     changes.apply_to_task(&mut task.spec)?;
     // Nobody is attached to this run, so it must not wait, and it fails if it needs its input.
     if let Some(attach) = &mut task.spec.attach {
         attach.timeout = Some(Span::ZERO);
     }
+    of_submission.apply(&mut task.spec.submission)?;
     let mut patch = json!({"spec": task.spec});
+    remove_missing(&mut patch["spec"], &before);
     patch["spec"]["killed"] = Value::Null;
     Ok(patch)
 }
 
+/// Makes a merge patch remove the fields that only `before` has.
+fn remove_missing(patch: &mut Value, before: &Value) {
+    if let Some((patch, before)) = patch.as_object_mut().zip(before.as_object()) {
+        for (name, value) in before {
+            remove_missing(patch.entry(name).or_insert(Value::Null), value);
+        }
+    }
+}
+
 /// The members of a group need each other, so all run again.
-fn group_patch(mut group: TaskGroup, changes: &RerunChanges) -> Result<Value, &'static str> {
+fn group_patch(
+    mut group: TaskGroup,
+    changes: &RerunChanges,
+    of_submission: &SubmissionChanges<'_>,
+) -> Result<Value, String> {
     for member in &mut group.spec.tasks {
         member.spec.killed = false;
         changes.apply_to_task(&mut member.spec)?;
+        of_submission.apply(&mut member.spec.submission)?;
     }
     Ok(json!({"spec": {"tasks": group.spec.tasks}}))
 }
 
-fn job_patch(job: Job, changes: &RerunChanges) -> Result<Value, &'static str> {
+fn job_patch(
+    mut job: Job,
+    changes: &RerunChanges,
+    of_submission: &SubmissionChanges<'_>,
+) -> Result<Value, String> {
     let is_array = is_array(&job);
+    let mut stored = submission::of_job(&job);
+    let has_script = stored
+        .as_ref()
+        .is_some_and(|stored| stored.script.is_some());
+    of_submission.apply(&mut stored)?;
+    if let Some(changed) = stored {
+        set_submission(&mut job, *changed);
+    }
     let mut spec = job.spec.unwrap_or_default();
     // The manual of release 0.4.0 cancels an array with this deadline, which would stop the rerun too.
     if is_array && spec.active_deadline_seconds == Some(1) {
         spec.active_deadline_seconds = None;
     }
-    changes.apply_to_job(&mut spec)?;
+    changes.apply_to_job(&mut spec, has_script)?;
     let spec =
         json!({"template": spec.template, "activeDeadlineSeconds": spec.active_deadline_seconds});
-    let annotations = json!({RERUN_ANNOTATION: changes.requested_at});
+    let variables = job
+        .metadata
+        .annotations
+        .unwrap_or_default()
+        .remove(SealedVariables::ANNOTATION);
+    let annotations =
+        json!({RERUN_ANNOTATION: changes.requested_at, SealedVariables::ANNOTATION: variables});
     Ok(json!({"metadata": {"annotations": annotations}, "spec": spec}))
 }

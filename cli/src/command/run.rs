@@ -20,8 +20,11 @@ mod pipe;
 
 mod references;
 
+pub(super) mod submission;
+
 mod terminal;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,13 +36,13 @@ use tokio::time::Instant;
 
 pub(super) use self::array::check_template;
 use self::array_job::ArrayRequest;
+pub(super) use self::array_job::set_submission;
 use self::attached::Attachment;
-pub(super) use self::colleague::{ACCOUNT_VARIABLES, Colleague};
+pub(super) use self::colleague::Colleague;
 use self::manifest::TaskFlags;
 pub(super) use self::manifest::docker_size_to_quantity;
 use self::manifest::script::ScriptSubmission;
 use self::parents::ParentFlags;
-pub(super) use self::references::escaped;
 use self::terminal::InteractiveFlags;
 pub(super) use self::terminal::is_interactive;
 use super::job_script::JobScript;
@@ -53,6 +56,7 @@ use crate::name::TargetName;
 use crate::output;
 use crate::output::OutputFormat;
 use crate::output::format::{self, ManagedFieldsVisibility};
+use crate::slurm::export::Export;
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal};
 
@@ -71,7 +75,7 @@ pub(crate) struct Args {
     /// Command and arguments; with --image or --script, arguments for the entrypoint or the script
     #[arg(last = true, value_name = "COMMAND", required_unless_present_any = ["image", "script"])]
     command: Vec<String>,
-    /// Run a copy of this local script, in the current directory if the agent has it; reads its #SBATCH lines
+    /// Run a copy of this local script, with your variables, umask and directory; reads its #SBATCH lines
     #[arg(long, value_name = "FILE", conflicts_with_all = ["entrypoint", "is_command", "stdin"])]
     script: Option<PathBuf>,
     /// Run once for each index, in $JOB_COMPLETION_INDEX, as a Job; 1-200%10 runs ten at a time instead of 100
@@ -111,28 +115,39 @@ impl Args {
             .nodes
             .map(ArrayRequest::of_nodes)
             .or_else(|| self.array.clone());
-        let mut task = if let Some(script) = &script {
+        let (mut task, export) = if let Some(script) = &script {
             if self.array.is_none()
-                && let Some((place, text)) = &script.options.array
+                && let Some(text) = script.lines.text("array")
             {
-                if let Some(nodes) = &array {
-                    return Err(nodes.unsupported("an array").at(place));
-                }
-                let request = text.parse::<ArrayRequest>();
-                array = Some(request.map_err(|problem| CliError::usage(problem).at(place))?);
+                let request = match &array {
+                    Some(nodes) => Err(nodes.unsupported("an array").text()),
+                    None => text.parse::<ArrayRequest>(),
+                };
+                array = Some(request.map_err(|problem| script.lines.error("array", &problem))?);
             }
             let submission = ScriptSubmission {
                 script,
                 name,
                 arguments: &self.command,
                 has_parents: !self.parents.is_empty(),
-                is_array: array.is_some() && self.nodes.is_none(),
-                has_peers: self.nodes.is_some(),
+                nodes: self.nodes.map(u32::from),
             };
-            submission.manifest(&self.shape)?
+            (
+                submission.manifest(&self.shape)?,
+                Some(submission.export(&self.shape)),
+            )
         } else {
-            manifest::task_manifest(&self.shape, name, &self.command)?
+            let default = self.shape.has_account().then_some(Export::ALL);
+            (
+                manifest::task_manifest(&self.shape, name, &self.command)?,
+                self.shape.export.clone().or(default),
+            )
         };
+        if let Some(export) = export {
+            let variables =
+                submission::local_variables(&export, self.shape.place(script.is_some()))?;
+            self.add_context(&mut task, variables, connect).await?;
+        }
         let after = self.parents.clone().resolve(connect).await?;
         if after != After::default() {
             task["spec"]["after"] = json!(after);
@@ -140,10 +155,34 @@ impl Args {
         Ok((task, array))
     }
 
+    /// Gives the task this process's umask, and these variables.
+    async fn add_context(
+        &self,
+        task: &mut Value,
+        variables: BTreeMap<String, String>,
+        connect: &ConnectionFlags,
+    ) -> CliResult {
+        let submission = &mut task["spec"]["submission"];
+        submission["umask"] = json!(submission::local_umask());
+        if variables.is_empty() {
+            return Ok(());
+        }
+        // The server refuses the empty ones of a dry run, so that the job cannot run without them.
+        submission["variables"] = match self.dry_run {
+            Some(_) => json!({}),
+            None => json!(submission::seal(&connect.cluster().await?, variables).await?),
+        };
+        Ok(())
+    }
+
     /// Says where a command's files are, because `srun` and a shell would start it here. Nobody expects
     /// that of an image.
     fn note_directory(&self, cluster: &ClusterConnection, task: &str) {
-        if self.script.is_some() || self.shape.workdir.is_some() || self.shape.image.is_some() {
+        if self.script.is_some()
+            || self.shape.sandbox
+            || self.shape.workdir.is_some()
+            || self.shape.image.is_some()
+        {
             return;
         }
         let files = if self.rm {
@@ -161,8 +200,7 @@ impl Args {
     fn set_colleague(&mut self) -> CliResult {
         self.shape = self.shape.for_colleague();
         if self.shape.has_account() && self.script.is_none() {
-            let directory = std::path::absolute(self.shape.workdir.as_deref().unwrap_or("."))?;
-            self.shape.workdir = Some(directory.display().to_string());
+            self.shape.start_here()?;
         }
         Ok(())
     }

@@ -51,6 +51,16 @@ enum Link {
     Used,
 }
 
+/// Whether a result that was read from the work's own status is final.
+pub(crate) async fn is_confirmed(
+    cluster: &ClusterConnection,
+    work: &WorkRef,
+    result: &FinalResult,
+) -> bool {
+    !matches!(result, FinalResult::Blocked(_))
+        || stays_blocked(cluster, &cluster.namespace, work).await
+}
+
 /// Call it for work whose status says that it can no longer start. Returns true once its ancestors
 /// confirm that, and false once that status has changed. Retries during server outages.
 pub(crate) async fn stays_blocked(

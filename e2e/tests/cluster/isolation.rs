@@ -16,6 +16,7 @@ mod network;
 mod pools;
 mod tenant;
 mod transport;
+mod variables;
 mod workloads;
 
 use harness::cluster::{ClusterConfig, TestCluster};
@@ -85,6 +86,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
             )
         })?;
         let client = transport::IsolationClient::new(&cluster, &leader, &b.token).await?;
+        Box::pin(variables::check(&admin, &client)).await?;
         workloads::check_templates(&admin, &client).await?;
         Box::pin(claims::check(&admin, &client)).await?;
         agent::check_images(&client).await?;

@@ -49,10 +49,12 @@ pub enum Ability {
     Attach,
     /// Tells the Pods of a gang their ranks and peers.
     Peers,
+    /// Runs a task that has a `submission`.
+    Submissions,
 }
 
 impl Ability {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -72,6 +74,7 @@ impl Ability {
         Self::SubmitterAccount,
         Self::Attach,
         Self::Peers,
+        Self::Submissions,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -97,6 +100,7 @@ impl Ability {
             Self::SubmitterAccount => "SubmitterAccount",
             Self::Attach => "Attach",
             Self::Peers => "Peers",
+            Self::Submissions => "Submissions",
         }
     }
 }
@@ -124,6 +128,7 @@ impl fmt::Display for Ability {
             Self::SubmitterAccount => "run a command as its submitter's account",
             Self::Attach => "connect a command to `stoa run`",
             Self::Peers => "tell a Pod its rank and its peers",
+            Self::Submissions => "run a script, or pass on its submitter's variables",
         })
     }
 }
@@ -208,6 +213,7 @@ impl AbilitySet {
             (Ability::Attach, spec.attach.is_some()),
             (Ability::NamespaceUser, spec.runs_as_namespace_user()),
             (Ability::NamespaceUid, spec.namespace_uid.is_some()),
+            (Ability::Submissions, spec.submission.is_some()),
             (Ability::SubmitterAccount, spec.host_account().is_some()),
             (
                 Ability::Peers,

@@ -23,6 +23,7 @@ use super::gpu::GpuSelector;
 use super::kubernetes;
 use super::mesos::MesosTask;
 use super::reservation::ReservationAffinity;
+use super::submission::Submission;
 use crate::dependency::After;
 use crate::duration::Span;
 use crate::resources::ResourceList;
@@ -122,6 +123,9 @@ pub struct TaskSpec {
     /// an image run as the account of this name, in place of the namespace's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,
+    /// The submitter's umask and variables, and a batch script. `stoa run` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submission: Option<Box<Submission>>,
     /// The task's network configuration. Defaults to the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,

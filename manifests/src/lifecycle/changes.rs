@@ -123,6 +123,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
         note: "The server sets it to the writer, for each change that restarts the task or can make it run again.",
         ..restarts("submitter")
     },
+    SpecChangeRule {
+        note: "While it has `variables`, only their user and administrators may make a change that restarts the task.",
+        ..restarts("submission")
+    },
     restarts("gpuSelector"),
     restarts("network"),
     restarts("ports"),

@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::TaskState;
 use crate::condition::Condition;
+use crate::kinds::TaskStatus;
 
 /// Reason for a run that a user stopped.
 pub const KILL_REQUESTED: &str = "KillRequested";
@@ -25,6 +26,14 @@ pub const SPEC_CHANGED: &str = "SpecChanged";
 
 /// Reason for a run that has succeeded although one of its processes was killed for memory.
 pub const OOM_KILLED: &str = "OOMKilled";
+
+/// Reason for a run whose script has called `scontrol requeue`.
+pub const REQUEUED: &str = "Requeued";
+
+/// Returns true if the run has ended because its script wants to run again.
+pub(super) fn was_requeued(status: &TaskStatus) -> bool {
+    status.state == TaskState::Killed && status.reason.as_deref() == Some(REQUEUED)
+}
 
 /// Returns true if the task succeeded.
 #[must_use]

@@ -5,7 +5,7 @@
 //! `spec.killed` is left to users, and is final whether it is set before or after the eviction.
 
 use super::{KILL_REQUESTED, TaskState};
-use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
+use crate::kinds::{TaskSpec, TaskStatus};
 
 /// The digest of a run that is being evicted. No spec has this digest.
 pub const EVICTED: &str = "evicted";
@@ -26,7 +26,7 @@ pub(super) fn ended_by_eviction(status: &TaskStatus) -> bool {
 /// Returns true if an evicted task runs again. A run that never started is safe to start elsewhere
 /// regardless of the restart policy.
 pub(super) fn restarts_after_eviction(spec: &TaskSpec, status: &TaskStatus) -> bool {
-    status.started_at.is_none() || spec.restart_policy != RestartPolicy::Never
+    status.started_at.is_none() || spec.restarts_when_interrupted()
 }
 
 #[cfg(test)]
@@ -60,6 +60,17 @@ mod tests {
         ] {
             let (spec, status) = read(&json!({}), &json!({ "state": state }));
             assert_eq!(is_outdated(&spec, &status), outdated, "{state}");
+        }
+    }
+
+    #[test]
+    fn a_script_with_requeue_restarts_after_an_eviction() {
+        for (requeue, restarts) in [(None, false), (Some(false), false), (Some(true), true)] {
+            let (spec, status) = read(
+                &json!({"submission": {"script": {"text": "a", "requeue": requeue}}}),
+                &json!({"state": "Killed", "reason": "SpecChanged", "startedAt": "2026-01-01T00:00:00.000000Z"}),
+            );
+            assert_eq!(should_retry(&spec, &status, 0).is_some(), restarts);
         }
     }
 

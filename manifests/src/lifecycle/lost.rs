@@ -1,6 +1,7 @@
 //! How long a task waits for an unreachable agent, and how a replaced run is counted.
 
 use super::TaskState;
+use super::end::was_requeued;
 use super::evicted::ended_by_eviction;
 use crate::duration::Span;
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
@@ -45,7 +46,7 @@ impl UnreachableTimeout {
         // A Mesos framework is notified that the task is unreachable, and launches a replacement
         // itself.
         let is_mesos_task = spec.mesos.is_some() || spec.executor.is_some();
-        if runs_once || is_mesos_task {
+        if runs_once && !spec.requeues() || is_mesos_task {
             Self::Indefinite
         } else {
             Self::Standard
@@ -69,12 +70,12 @@ pub(super) fn was_lost_with_agent(status: &TaskStatus) -> bool {
     status.state == TaskState::Lost && status.reason.as_deref() == Some(AGENT_LOST)
 }
 
-/// Returns the attempt from which `retry` counts after a replaced or evicted run, or `None` after
+/// Returns the attempt from which `retry` counts after a replaced, evicted or requeued run, or `None` after
 /// any other run. Such a run is not a task failure, so it is not counted.
 #[must_use]
 pub fn retry_count_start(status: &TaskStatus) -> Option<u32> {
     let process = status.process.as_ref()?;
-    (was_lost_with_agent(status) || ended_by_eviction(status))
+    (was_lost_with_agent(status) || ended_by_eviction(status) || was_requeued(status))
         .then(|| process.since.saturating_add(1))
 }
 

@@ -21,6 +21,7 @@ pub fn process_at_bind(spec: &TaskSpec, before: &TaskStatus) -> Process {
         resources: spec.resources.clone(),
         after: spec.after.clone(),
         account: spec.host_account().map(str::to_owned),
+        variables_of: spec.sealed_variables().map(|sealed| sealed.user.clone()),
         since,
         ..Process::default()
     }
@@ -97,6 +98,7 @@ fn hash_container_fields(spec: &TaskSpec, hash: &mut Fnv) {
     field("initProcess", to_string(&spec.init_process));
     field("namespaceUser", to_string(&spec.namespace_user));
     field("submitter", to_string(&spec.submitter));
+    field("submission", to_string(&spec.submission));
     field("gpuSelector", to_string(&spec.gpu_selector));
     field("network", to_string(&spec.network));
     field("ports", to_string(&spec.ports));

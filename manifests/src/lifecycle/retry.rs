@@ -2,6 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
+use super::end::was_requeued;
 use super::evicted::{ended_by_eviction, restarts_after_eviction};
 use super::lost::was_lost_with_agent;
 use super::{AGENT_REBOOTED, AGENT_STOPPED, SPEC_CHANGED, TaskState, is_outdated};
@@ -37,9 +38,13 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
     if is_outdated(spec, status) || was_replaced(status) || was_lost_with_agent(status) {
         return Some(ended_ms(status, now_ms));
     }
+    // A script may requeue itself at once, again and again.
+    if was_requeued(status) {
+        return Some(ended_ms(status, now_ms).saturating_add(BACKOFF_MS));
+    }
     if was_interrupted(status) {
         let never_ran = status.state == TaskState::Dropped;
-        let again = never_ran || spec.restart_policy != RestartPolicy::Never;
+        let again = never_ran || spec.restarts_when_interrupted();
         return again.then(|| ended_ms(status, now_ms));
     }
     if !wants_retry(spec.restart_policy, status.state) {

@@ -25,6 +25,7 @@ impl SemanticValidator {
         }
         self.typed_rules(spec);
         self.mesos_parent(spec);
+        self.submission(spec);
         self.attach(spec);
         self.env(&spec.field("env"));
         self.uris(&spec.field("uris"));
@@ -47,6 +48,30 @@ impl SemanticValidator {
             && backoff > max
         {
             self.invalid(&longest, &format!("is less than backoff, {backoff}"));
+        }
+    }
+
+    fn submission(&mut self, spec: &ValueAtPath<'_>) {
+        let submission = spec.field("submission");
+        let has = |field: &str| !spec.value[field].is_null();
+        if has("submission") && (has("executor") || has("mesos")) {
+            let reason = "may not be set together with spec.executor or spec.mesos";
+            self.errors
+                .push(FieldError::forbidden(submission.path.clone(), reason));
+        }
+        let script = submission.field("script");
+        if !script.value.is_null() && !has("command") {
+            let reason = "needs spec.command, whose first word is the script's file name";
+            self.errors
+                .push(FieldError::forbidden(script.path.clone(), reason));
+        }
+        self.duration(&script.field("signal").field("before"));
+        // A script that lacks a variable may delete the wrong files, so it must not run without them.
+        let variables = submission.field("variables");
+        if !variables.value.is_null() && variables.field("id").text().is_none_or(str::is_empty) {
+            let reason = "`stoa run --dry-run` prints no variables; submit without --dry-run, or add --export=NONE";
+            self.errors
+                .push(FieldError::forbidden(variables.path, reason));
         }
     }
 

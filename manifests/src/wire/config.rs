@@ -72,7 +72,7 @@ pub enum TaskConfigResult {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigData {
-    /// `data` of a ConfigMap.
+    /// `data` of a ConfigMap, or a submitter's variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub text: BTreeMap<String, String>,
     /// `binaryData` of a ConfigMap, or `data` of a Secret.
@@ -91,7 +91,18 @@ impl fmt::Debug for ConfigData {
     }
 }
 
-/// Returns the key of an object in a response. `plural` is `configmaps` or `secrets`.
+/// The body of `POST /apis/stoa.dev/v1/sealedvariables`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[expect(missing_debug_implementations, reason = "its values must reach no log")]
+pub struct SealRequest {
+    /// The namespace of the work that will get the variables.
+    pub namespace: String,
+    /// The variables.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// Returns the key of an object in a response. `plural` is `configmaps`, `secrets` or `sealedvariables`.
 #[must_use]
 pub fn config_key(plural: &str, namespace: &str, name: &str) -> String {
     format!("{plural}/{namespace}/{name}")

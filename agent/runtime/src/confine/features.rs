@@ -79,6 +79,7 @@ impl HostFeatures {
             ),
             (true, Ability::Attach),
             (true, Ability::Peers),
+            (true, Ability::Submissions),
             (true, Ability::Pods),
             (true, Ability::PersistentVolumes),
             (true, Ability::AwaitImport),

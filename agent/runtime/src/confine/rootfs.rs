@@ -124,6 +124,11 @@ pub enum MountSource {
         /// The size limit of the tmpfs, in bytes.
         bytes: u64,
     },
+    /// Adds the files of a directory to those at the path, if that exists. The result is read-only.
+    Overlay {
+        /// The directory, as a path in the process's root file system.
+        dir: PathBuf,
+    },
     /// Masks the path, if it exists.
     #[serde(rename = "hidden")]
     Masked,

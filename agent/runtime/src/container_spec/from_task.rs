@@ -6,7 +6,10 @@ use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, EnvVar, HostPathVolumeSource, ResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{BoundClaim, Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference};
+use manifests::kinds::submission::Submission;
+use manifests::kinds::{
+    BoundClaim, Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference, escape_references,
+};
 use manifests::resources::{CPUS, DISK, MEM, PORTS, ResourceList, canonical};
 
 use super::{ContainerRole, NetworkMode, RunContainer, RunContainers, SHM_VOLUME};
@@ -65,11 +68,20 @@ impl RunContainers {
             volume_group: None,
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
             run_max_ms: time_limit.map(|span| span.ms()),
+            submission: spec.submission.clone().map(without_ciphertext),
             pod: spec.pod.clone(),
             mesos: mesos.map(|own| own.container.clone().unwrap_or_default()),
             creates_host_paths: info.is_some_and(|info| info["container"]["type"] == "DOCKER"),
         })
     }
+}
+
+/// The servers decrypt their own copy.
+fn without_ciphertext(mut submission: Box<Submission>) -> Box<Submission> {
+    if let Some(variables) = &mut submission.variables {
+        variables.data.clear();
+    }
+    submission
 }
 
 impl NetworkMode {
@@ -158,9 +170,18 @@ fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
 
 /// Builds the single container of a task that has `command` or only an image.
 fn main_container(spec: &TaskSpec) -> Container {
+    // A container's references are always expanded. Those of a Mesos task are escaped later.
+    let is_expanded = spec.expands_references() || spec.mesos.is_some();
+    let word = |text: &String| {
+        if is_expanded {
+            text.clone()
+        } else {
+            escape_references(text)
+        }
+    };
     let variable = |(name, value): (&String, &String)| EnvVar {
         name: name.clone(),
-        value: Some(value.clone()),
+        value: Some(word(value)),
         value_from: None,
     };
     let env: Vec<EnvVar> = spec.env.iter().map(variable).collect();
@@ -168,7 +189,7 @@ fn main_container(spec: &TaskSpec) -> Container {
         name: MAIN.to_owned(),
         image: spec.image.clone(),
         image_pull_policy: spec.image_pull_policy.clone(),
-        command: non_empty(&spec.command),
+        command: non_empty(&Vec::from_iter(spec.command.iter().map(word))),
         args: non_empty(&spec.args),
         working_dir: spec.working_dir.clone(),
         env: non_empty(&env),
@@ -263,6 +284,29 @@ mod tests {
         ] {
             let found = pod(&json!({field: value}));
             assert!(found.is_some(), "{field}");
+        }
+    }
+
+    #[test]
+    fn what_a_pool_or_a_namespace_adds_turns_no_expansion_on() {
+        let written = "$$ $(A)";
+        for (field, value, expected) in [
+            ("maxRunTime", json!("1h"), written),
+            ("network", json!({"mode": "Bridge"}), written),
+            ("resources", json!({"gpus": "1"}), written),
+            ("submission", json!({"umask": 0}), written),
+            ("args", json!(["x"]), "$ 1"),
+        ] {
+            let run =
+                pod(&json!({field: value, "command": [written], "env": {"B": written}})).unwrap();
+            let main = run.containers[0].spec.clone();
+            for text in [
+                main.command.unwrap().remove(0),
+                main.env.unwrap().remove(0).value.unwrap(),
+            ] {
+                let expanded = crate::isolate::expand(&text, |_| Some("1"));
+                assert_eq!(expanded.unwrap(), expected, "{field}");
+            }
         }
     }
 

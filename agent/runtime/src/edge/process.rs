@@ -23,6 +23,7 @@ mod program;
 pub mod recover;
 pub mod reuse;
 mod run_markers;
+pub mod script;
 mod spawn;
 mod steps;
 pub mod stop_all;

@@ -79,6 +79,7 @@ impl PlanContext<'_> {
                 volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
             let mut mounts: Vec<RootfsMount> =
                 proc.into_iter().chain(self.mask_data_dir()).collect();
+            mounts.extend(self.script_mounts());
             let volumes = self.uncover_sandbox(&mut mounts, volumes);
             mounts.extend(files.into_iter().chain(volumes));
             return Ok((!is_plain).then(|| MountTree {
@@ -99,6 +100,7 @@ impl PlanContext<'_> {
             mounts.push(mount(self.sandbox(), writable(&self.spec.sandbox)));
         }
         mounts.extend(self.mesos_library());
+        mounts.extend(self.script_mounts());
         mounts.extend(self.prepared.mounts.clone());
         let mut own: Vec<RootfsMount> = files.into_iter().chain(volumes).collect();
         if self.pod_settings().is_some() {

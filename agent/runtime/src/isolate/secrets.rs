@@ -64,14 +64,18 @@ impl PlanContext<'_> {
     }
 
     /// The keys of a Secret in `envFrom` are unknown here, so every name with its prefix counts.
+    /// So does every name that may be one of the submitter's variables.
     fn is_secret(&self, name: &str, declared: &BTreeMap<&str, bool>) -> bool {
         if let Some(is_secret) = declared.get(name) {
             return *is_secret;
         }
         let resolved = self.prepared.env.get(&self.container.spec.name);
+        if !resolved.is_some_and(|env| env.contains_key(name)) {
+            return false;
+        }
         let mut sources = self.container.spec.env_from.iter().flatten();
-        resolved.is_some_and(|env| env.contains_key(name))
-            && sources.any(|source| {
+        self.pod.sealed_variables().is_some()
+            || sources.any(|source| {
                 let prefix = source.prefix.as_deref().unwrap_or_default();
                 source.secret_ref.is_some() && name.starts_with(prefix)
             })

@@ -14,8 +14,9 @@ use runtime::container_spec::{
 };
 use runtime::edge::kernel::selinux::SelinuxMode;
 use runtime::edge::kernel::{app_armor, host};
-use runtime::edge::process::{cgroup, interrupted, prepare};
+use runtime::edge::process::{cgroup, interrupted, prepare, script};
 use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
+use runtime::script::PreparedScript;
 use runtime::{APP_ARMOR_DEFAULT, ExitCause, IsolationStep, RunId, RunSpec, StartBlocker};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -238,6 +239,7 @@ impl RunPreparer {
             volumes: content.volumes,
             ports: run.map(|run| run.ports.clone()).unwrap_or_default(),
             changes: self.data_dir.run(id).writable_layers(),
+            script: self.provision_script(id, spec).await.map_err(setup)?,
             ..PreparedResources::default()
         };
         if let Some(run) = run.filter(|run| run.volumes.iter().any(|it| it.image.is_some())) {
@@ -272,6 +274,27 @@ impl RunPreparer {
         };
         let plans = plans.map_err(|failure| setup(failure.message))?;
         Ok(Box::new((resources, plans)))
+    }
+
+    async fn provision_script(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+    ) -> Result<Option<PreparedScript>, String> {
+        if spec
+            .container_spec
+            .as_ref()
+            .and_then(RunContainers::script)
+            .is_none()
+        {
+            return Ok(None);
+        }
+        let dir = self.data_dir.run(id);
+        let spec = spec.clone();
+        let program = self.program.clone();
+        let written = spawn_blocking(move || script::provision(&dir, &spec, &program)).await;
+        let written = written.map_err(io::Error::other).flatten();
+        written.map_err(|error| format!("cannot write the script's files: {error}"))
     }
 
     /// Builds the plans of `selected`, whose images and environments are in `resources`.

@@ -1,4 +1,4 @@
-//! Removes Secret values from the records of finished runs.
+//! Removes Secret values and the submitter's variables from the records of finished runs.
 
 use std::io;
 
@@ -10,7 +10,8 @@ use crate::volume::references;
 /// Scrubs Secret values from the records of a finished run, because those records are kept for
 /// days. `run` is `None` if its spec cannot be read.
 pub(super) fn scrub_secrets(dir: &RunDir, run: Option<&RunContainers>) -> io::Result<()> {
-    if run.is_some_and(|run| references(run).secrets.is_empty()) {
+    if run.is_some_and(|run| references(run).secrets.is_empty() && run.sealed_variables().is_none())
+    {
         return Ok(());
     }
     if let Some(mut prepared) = dir.prepared()? {

@@ -56,7 +56,12 @@ impl Service {
                 ..self.options.networks.clone()
             },
             address: self.tracker.clone(),
-            program: self.options.supervisor.first().map(Into::into).unwrap_or_default(),
+            program: self
+                .options
+                .supervisor
+                .first()
+                .map(Into::into)
+                .unwrap_or_default(),
             allocatable: self.resources.clone(),
             detects_gpus: self.options.find_gpus
                 && self

@@ -28,6 +28,7 @@ impl VolumeManager {
             if pod.volumes.iter().all(|volume| volume.image.is_none()) {
                 pod.pull_secrets.clear();
             }
+            pod.submission = None;
             for container in &mut pod.containers {
                 (container.spec.env, container.spec.env_from) = (None, None);
             }
@@ -63,10 +64,15 @@ impl VolumeManager {
         container: &RunContainer,
         links: BTreeMap<String, String>,
     ) -> Result<ResolvedContent, String> {
+        let all = spec.container_spec.clone().unwrap_or_default();
         let pod = RunContainers {
             containers: vec![container.clone()],
             volumes: Vec::new(),
-            ..spec.container_spec.clone().unwrap_or_default()
+            submission: all
+                .submission_of(&container.spec.name)
+                .cloned()
+                .map(Box::new),
+            ..all
         };
         let me = task_ref(id, spec);
         let config = if volume::references(&pod).is_empty() {

@@ -4,6 +4,7 @@ use manifests::dependency::RequiredEnd;
 use manifests::kinds::gpu::GpuSelector;
 use manifests::kinds::namespace_uid::UID_ANNOTATION;
 use manifests::kinds::pool::POOLS_ANNOTATION;
+use manifests::kinds::submission::{SealedVariables, Submission};
 use manifests::kinds::submitter::RUN_AS_ANNOTATION;
 use manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
@@ -31,6 +32,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         | PodGang::SIZE_ANNOTATION
         | ARRAY_ANNOTATION
         | PEERS_ANNOTATION
+        | Submission::ANNOTATION
         | GpuSelector::MODEL_ANNOTATION
         | GpuSelector::MEMORY_ANNOTATION
         | PodSettings::EXPECT_OOM_KILLS_ANNOTATION
@@ -42,6 +44,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         PodGang::JOB_ANNOTATION
         | INDEXES_ANNOTATION
         | RERUN_ANNOTATION
+        | SealedVariables::ANNOTATION
         | JobCancellation::ANNOTATION => &["Job"],
         cron::START_ANNOTATION | cron::RUNS_ANNOTATION => &["CronJob"],
         POOLS_ANNOTATION | UID_ANNOTATION | RUN_AS_ANNOTATION | URI_HOSTS_ANNOTATION => {

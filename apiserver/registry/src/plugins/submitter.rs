@@ -103,7 +103,7 @@ pub(super) fn change_warning(before: &str, now: &str) -> String {
 
 /// Whether the write changes what runs, or can start it again. A colleague may stop a task, or change its
 /// priority or time limit, and it stays its submitter's.
-fn is_submission(spec: &EmbeddedTaskSpec<'_>) -> bool {
+pub(super) fn is_submission(spec: &EmbeddedTaskSpec<'_>) -> bool {
     let Some(before) = spec.before else {
         return true;
     };

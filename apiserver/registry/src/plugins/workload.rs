@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use self::harmless_change::WorkloadChange;
 use crate::kinds::pod::template;
 use crate::plugins::pod::new_task_spec;
-use crate::plugins::{AdmissionAttributes, security, submitter};
+use crate::plugins::{AdmissionAttributes, security, submitter, variables};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -253,6 +253,7 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     let mut pod = template::to_pod(codec::from_value(found).unwrap_or_default());
     pod.metadata.namespace = Some(namespace.to_owned());
     let spec = new_task_spec(staged, context, &pod);
+    variables::check_template(request, &spec)?;
     security::check_template(request, (&format!("{path}.spec"), &spec))
 }
 

@@ -39,7 +39,7 @@ use crate::plugins::{
     AdmissionAttributes, agent, annotations, author, byte_amounts, coverage, dangling, decodable,
     dependencies, escalation, framework, limit_range, login, namespace_uid, naming, pod, pods_only,
     policy_status, pool, pool_access, resource_quota, run_time, security, service, spec_change,
-    storage, submitter, workload,
+    storage, submitter, variables, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -109,6 +109,8 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[NAMESPACES], All, namespace_uid::claim).reads_in_any_order(&[TASKS]),
     step(&[NAMESPACES], All, submitter::check_namespace),
     step(&[PODS], All, submitter::check_ephemeral_containers).reads_in_any_order(&[TASKS]),
+    step(&[TASKS, GROUPS], Object, variables::check_tasks),
+    step(&[PODS], All, variables::check_pod),
     step(&[GROUPS], Object, namespace_uid::check_group),
     step(&[PODS], Create, namespace_uid::check_pod),
     step(&[NAMESPACES], All, pods_only::check_namespace).reads_in_any_order(&[TASKS]),

@@ -1,5 +1,5 @@
-//! `POST …/agents/NAME/config` gives an agent the ConfigMaps and Secrets that its tasks reference,
-//! and nothing else.
+//! `POST …/agents/NAME/config` gives an agent the ConfigMaps, Secrets and submitters' variables that
+//! its tasks reference, and nothing else.
 //!
 //! One request covers many tasks. Each task's version is a hash of the objects' revisions, so the
 //! server reads and decrypts only what has changed.
@@ -13,12 +13,15 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use kube::core::PartialObjectMeta;
 use manifests::kinds::agent_group::is_borrowed;
+use manifests::kinds::submission::SealedVariables;
 use manifests::kinds::{Agent, GROUP, TaskSpec};
 use manifests::references::TaskReferences;
 use manifests::wire::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
 };
+use manifests::workload::JOB_NAME_LABEL;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, metadata, object};
@@ -34,6 +37,7 @@ use super::stoa_routes;
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
+use crate::sealed_variables;
 
 /// Maximum number of tasks in one request.
 const TASKS_MAX: usize = 512;
@@ -157,10 +161,45 @@ impl ConfigResponseBuilder<'_> {
         if !self.add(&requested.namespace, &wanted) {
             return TaskConfigResult::TooMuch;
         }
+        if let Some(sealed) = spec.sealed_variables() {
+            self.add_variables(&requested.namespace, sealed, labels.get(JOB_NAME_LABEL));
+        }
         TaskConfigResult::Changed {
             version,
             labels,
             annotations,
+        }
+    }
+
+    /// Adds a submitter's variables, if they can be decrypted. Anybody may change a label or a Job's
+    /// annotation, but only the ciphertext with this user and id opens.
+    fn add_variables(&mut self, namespace: &str, sealed: &SealedVariables, job: Option<&String>) {
+        let own = config_key(SealedVariables::PLURAL, namespace, &sealed.name());
+        if self.objects.contains_key(&own) {
+            return;
+        }
+        let mut sealed = sealed.clone();
+        if sealed.data.is_empty()
+            && let Some(job) = job
+            && let Some(item) = self
+                .view
+                .get(&keys::object("batch", "jobs", Some(namespace), job))
+            && let Some(job) = object::decode_as::<PartialObjectMeta>(&item.value)
+        {
+            let mut annotations = job.metadata.annotations.unwrap_or_default();
+            sealed.data = annotations
+                .remove(SealedVariables::ANNOTATION)
+                .unwrap_or_default();
+        }
+        if let Some(text) = sealed_variables::open(self.vault, namespace, &sealed) {
+            self.bytes += text.values().map(String::len).sum::<usize>();
+            self.objects.insert(
+                own,
+                ConfigData {
+                    text,
+                    ..ConfigData::default()
+                },
+            );
         }
     }
 

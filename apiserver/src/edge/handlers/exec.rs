@@ -107,8 +107,8 @@ pub(super) async fn admit(
     Box::pin(admitted).await
 }
 
-/// Rejects a colleague, who would act with the account of the task's submitter. After an edit, the run may
-/// still have the earlier submitter's.
+/// Rejects another user, who would act with the account of the task's submitter or see her variables. After
+/// an edit, the run may still have the earlier submitter's.
 fn check_account(
     context: &ApiContext,
     info: &RequestInfo,
@@ -118,10 +118,22 @@ fn check_account(
     let is_confined = of_run.is_some() || task["spec"]["namespaceUser"] == true;
     let of_spec = agent_proxy::str_at(task, "/spec/submitter")
         .filter(|user| is_confined && is_account_name(user));
-    let Some(account) = of_run
+    let owners = [
+        ("runs as the account", of_run),
+        ("runs as the account", of_spec),
+        (
+            "has the variables",
+            agent_proxy::str_at(task, "/status/process/variablesOf"),
+        ),
+        (
+            "has the variables",
+            agent_proxy::str_at(task, "/spec/submission/variables/user"),
+        ),
+    ];
+    let Some((relation, account)) = owners
         .into_iter()
-        .chain(of_spec)
-        .find(|account| *account != info.user.name)
+        .filter_map(|(relation, user)| Some((relation, user?)))
+        .find(|(_, user)| *user != info.user.name)
     else {
         return Ok(());
     };
@@ -138,7 +150,7 @@ fn check_account(
         return Ok(());
     }
     Err(StatusError::forbidden_text(format!(
-        "the task runs as the account of {account}, so only that user and administrators may enter it or read its files"
+        "the task {relation} of {account}, so only that user and administrators may enter it or read its files"
     )))
 }
 

@@ -23,7 +23,7 @@ use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, gpus, heartbeat,
     image_archives, ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
     pod_proxy, sandbox_files, saved_logs, scores, search, self_service, server_load, token_request,
-    top, usage_history,
+    top, usage_history, variables,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -39,13 +39,14 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 32] = [
+pub const CLUSTER_ROUTES: [&str; 33] = [
     "transactions",
     "join",
     "jointokens",
     "consolelinks",
     "consolesessions",
     "selfnamespaces",
+    "sealedvariables",
     "search",
     "gpus",
     "manifestreviews",
@@ -174,6 +175,9 @@ async fn handle_cluster_route(
         ("create", "jointokens", None, None) => join_tokens::create(context, request).await,
         (_, "consolelinks" | "consolesessions" | "selfnamespaces", _, _) => {
             self_service::handle(context, &info, request).await
+        }
+        ("create", "sealedvariables", None, None) => {
+            variables::seal(context, &info.user, request).await
         }
         ("list", "gpus", None, None) => gpus::list(context).await,
         ("list", "search", None, None) => search::handle(context, info).await,

@@ -1,323 +1,248 @@
-//! The `#SBATCH` lines of a script. Each option is honoured with Slurm's meaning, refused if the work
-//! would be wrong without it, or named in a warning. A refusal holds only if no flag and no later line
-//! overrides the option.
+//! The `#SBATCH` lines of a script. Each option is honoured with Slurm's meaning, or named in a warning
+//! if it cannot change what the script computes. Everything else is an error.
 
-use std::collections::BTreeMap;
+use super::values::words;
+use crate::exit::{CliError, CliResult};
+use crate::slurm::options::OptionTable;
 
-use manifests::duration::Span;
+/// The options that go into the stored script, and so change with it in a rerun.
+const OF_SCRIPT: &str = "error/e= ignore-pbs no-requeue open-mode= output/o= requeue signal=";
 
-use super::values::{pairs, size_kib, time_limit, words};
-use super::variables::whole_cpus;
+/// The options that shape the task. `allocation.rs` honours them, or refuses those of their values that it cannot.
+const OF_TASK: &str = "array/a= begin/b= chdir/D= cpus-per-gpu= cpus-per-task/c= dependency/d= exclusive? export= gpus/G= \
+    gpus-per-node= gpus-per-task= gres= input/i= job-name/J= mem= mem-per-cpu= mem-per-gpu= nodes/N= ntasks/n= \
+    ntasks-per-node= tasks-per-node= time/t=";
 
-/// Options with their short form and their shortest abbreviation.
-const SPELLINGS: [(&str, &str, &str); 19] = [
-    ("--account", "-A", "--acco"),
-    ("--array", "-a", "--ar"),
-    ("--begin", "-b", "--be"),
-    ("--chdir", "-D", "--chd"),
-    ("--cpus-per-task", "-c", "--cpus-per-t"),
-    ("--dependency", "-d", "--dep"),
-    ("--error", "-e", "--er"),
-    ("--gpus", "-G", "--gpus"),
-    ("--hold", "-H", "--ho"),
-    ("--input", "-i", "--inp"),
-    ("--job-name", "-J", "--job"),
-    ("--mem-per-cpu", "", "--mem-per-c"),
-    ("--nodes", "-N", "--nodes"),
-    ("--ntasks", "-n", "--ntasks"),
-    ("--open-mode", "", "--op"),
-    ("--output", "-o", "--ou"),
-    ("--partition", "-p", "--part"),
-    ("--qos", "-q", "--qo"),
-    ("--time", "-t", "--time"),
-];
+/// The options that say where and when a site runs a job, or whom it tells and bills.
+const WITHOUT_EFFECT: &str = "account/A= acctg-freq= batch= cluster= cluster-constraint= clusters/M= comment= constraint/C= \
+    contiguous core-spec/S= cores-per-socket= cpu-freq= delay-boot= distribution/m= exclude/x= extra= extra-node-info/B= \
+    gpu-freq= gres-flags= hint= kill-on-invalid-dep= licenses/L= mail-type= mail-user= mcs-label= mem-bind= \
+    network= nice? no-kill/k? nodelist/w= ntasks-per-core= oversubscribe/s parsable partition/p= power= prefer= priority= \
+    profile= qos/q= quiet/Q reboot reservation= sockets-per-node= spread-job switches= thread-spec= threads-per-core= \
+    time-min= tmp= use-min-nodes verbose/v wait/W wait-all-nodes= wckey=";
 
-/// What the lines request. Amounts are in the notation of the flags of `stoa run`.
-#[derive(Debug, Default)]
-pub(crate) struct SbatchOptions {
-    pub(crate) has_any: bool,
-    pub(crate) name: Option<String>,
-    pub(crate) time: Option<Span>,
-    /// The place of `--array`, and its value.
-    pub(crate) array: Option<(String, String)>,
-    pub(crate) cpus: Option<String>,
-    pub(crate) workdir: Option<String>,
-    /// The variables of `--export`, as for `-e`.
-    pub(crate) exports: Vec<String>,
-    gpus: Option<u32>,
-    gpu_model: Option<String>,
-    is_gpus_per_task: bool,
-    mem_kib: Option<u64>,
-    is_mem_per_cpu: bool,
-    tasks: Option<u32>,
-    tasks_per_node: Option<u32>,
-    pub(super) files: OutputFiles,
-    pub(super) warnings: Vec<String>,
-    /// Why the last line of an option is refused, by the option's long name.
-    refusals: BTreeMap<String, String>,
+/// The options without which a script would do something else.
+const UNSUPPORTED: &str = "bb= bbf= container= context= deadline= export-file= get-user-env? gid= gpu-bind= gpus-per-socket= \
+    help/h hold/H mincpus= nodefile/F= ntasks-per-gpu= ntasks-per-socket= ntasks-per-tres= overcommit/O propagate? test-only \
+    uid= usage version/V wrap=";
+
+/// The variables that `sbatch` takes as options, after `SBATCH_`. Those of [`WITHOUT_EFFECT`] are left out.
+const OF_VARIABLES: &str = "ARRAY_INX=array CONTAINER=container CPUS_PER_GPU=cpus-per-gpu ERROR=error EXCLUSIVE=exclusive \
+    EXPORT=export GET_USER_ENV=get-user-env GPU_BIND=gpu-bind GPUS=gpus GPUS_PER_NODE=gpus-per-node GPUS_PER_TASK=gpus-per-task \
+    GRES=gres INPUT=input JOB_NAME=job-name MEM_PER_CPU=mem-per-cpu MEM_PER_GPU=mem-per-gpu MEM_PER_NODE=mem \
+    NO_REQUEUE=no-requeue OPEN_MODE=open-mode OUTPUT=output OVERCOMMIT=overcommit REQUEUE=requeue SIGNAL=signal TIMELIMIT=time";
+
+/// The lines for other schedulers that `sbatch` translates.
+const OTHER_PREFIXES: [&str; 3] = ["#PBS ", "#BSUB ", "#SLURM "];
+
+const OPTIONS: OptionTable = OptionTable(&[OF_SCRIPT, OF_TASK, WITHOUT_EFFECT, UNSUPPORTED]);
+
+/// The options of a script's lines, in order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SbatchLines {
+    options: Vec<SbatchOption>,
+    /// The number of the first line that follows a command.
+    late_line: Option<usize>,
 }
 
-/// The patterns of `--output` and `--error`.
-#[derive(Debug, Default)]
-pub(super) struct OutputFiles {
-    pub(super) output: Option<String>,
-    pub(super) error: Option<String>,
-    pub(super) appends: bool,
+#[derive(Clone, Debug)]
+struct SbatchOption {
+    origin: OptionOrigin,
+    name: &'static str,
+    value: String,
 }
 
-/// A flag of `stoa run` that replaces options.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OverridingFlag {
-    Time,
-    Cpus,
-    Mem,
-    Gpus,
-    After,
-    Nodes,
+#[derive(Clone, Copy, Debug)]
+enum OptionOrigin {
+    Line(usize),
+    /// The variable's name, after `SBATCH_`.
+    Variable(&'static str),
 }
 
-/// Why an option is not honoured.
-enum OptionProblem {
-    Ignored(&'static str),
-    Refused(&'static str),
-}
-
-use OptionProblem::{Ignored, Refused};
-
-impl OverridingFlag {
-    fn replaces(self, option: &str) -> bool {
-        match self {
-            Self::Time => option == "--time",
-            Self::Cpus => option == "--cpus-per-task" || option.starts_with("--ntasks"),
-            Self::Mem => option.starts_with("--mem"),
-            Self::Gpus => option == "--gres" || option.starts_with("--gpus"),
-            Self::After => option == "--dependency",
-            Self::Nodes => option == "--nodes",
-        }
-    }
-}
-
-impl SbatchOptions {
-    pub(super) fn parse(script: &str) -> Self {
-        let mut options = Self::default();
+impl SbatchLines {
+    pub(crate) fn parse(script: &str) -> CliResult<Self> {
+        let mut lines = Self::default();
         let mut is_header = true;
-        for (number, line) in (1..).zip(script.lines().map(str::trim)) {
-            is_header &= line.is_empty() || line.starts_with('#');
-            let words = words(line.strip_prefix("#SBATCH").unwrap_or_default());
-            for (spelling, value) in pairs(&words) {
-                options.has_any = true;
-                let place = format!("line {number}: #SBATCH {spelling}");
-                let option = long_name(spelling);
-                let outcome = if is_header {
-                    options.refusals.remove(option);
-                    options.set(option, value, &place)
+        let mut other_line = None;
+        for (number, line) in (1..).zip(script.lines()) {
+            is_header &= line.trim().is_empty() || line.trim_start().starts_with('#');
+            if is_header && OTHER_PREFIXES.iter().any(|prefix| line.starts_with(prefix)) {
+                other_line.get_or_insert(number);
+            }
+            let Some((indent, rest)) = line
+                .split_once("#SBATCH")
+                .filter(|(indent, _)| indent.trim().is_empty())
+            else {
+                continue;
+            };
+            if !is_header {
+                lines.late_line.get_or_insert(number);
+                continue;
+            }
+            let refuse =
+                |problem: String| CliError::usage(format!("line {number}: #SBATCH: {problem}"));
+            if !indent.is_empty() {
+                return Err(refuse(
+                    "Slurm ignores an indented line; remove the line or its indentation".to_owned(),
+                ));
+            }
+            let words = words(rest).ok_or_else(|| refuse("a quote is not closed".to_owned()))?;
+            let (options, stray) = OPTIONS
+                .parse(&words)
+                .map_err(|error| refuse(error.to_string()))?;
+            if let Some(word) = stray.first() {
+                return Err(refuse(stray_word(word)));
+            }
+            for (name, value) in options {
+                if OptionTable(&[UNSUPPORTED]).contains(name) {
+                    return Err(refuse(format!("Stoa cannot honour --{name}; remove it")));
+                }
+                let name = if name == "tasks-per-node" {
+                    "ntasks-per-node"
                 } else {
-                    Err(Ignored("it follows the first command"))
+                    name
                 };
-                match outcome {
-                    Ok(()) => {}
-                    Err(Ignored(why)) => options
-                        .warnings
-                        .push(format!("{place} has no effect: {why}")),
-                    Err(Refused(why)) => {
-                        options
-                            .refusals
-                            .insert(option.to_owned(), format!("{place}: {why}"));
-                    }
-                }
+                lines.options.push(SbatchOption {
+                    origin: OptionOrigin::Line(number),
+                    name,
+                    value,
+                });
             }
         }
-
-        // Beside --ntasks, this is only a maximum.
-        if options.tasks.is_some() {
-            options.refusals.remove("--ntasks-per-node");
+        if let Some(number) = other_line
+            && lines.text("ignore-pbs").is_none()
+        {
+            return Err(CliError::usage(format!(
+                "line {number}: Slurm reads this line too, and Stoa does not; write it as #SBATCH, or add #SBATCH --ignore-pbs"
+            )));
         }
-        options
+        Ok(lines)
     }
 
-    /// Returns the refusals that remain with these flags.
-    pub(super) fn refusals(&self, flags: &[OverridingFlag]) -> Vec<String> {
-        self.refusals
+    /// Adds the options of variables such as `SBATCH_TIMELIMIT`. As in Slurm, they override the lines.
+    pub(super) fn add_variables(&mut self, value_of: impl Fn(&str) -> Option<String>) -> CliResult {
+        let pairs = OF_VARIABLES.split_whitespace();
+        for (variable, name) in pairs.filter_map(|pair| pair.split_once('=')) {
+            let Some(value) = value_of(&format!("SBATCH_{variable}")) else {
+                continue;
+            };
+            let option = SbatchOption {
+                origin: OptionOrigin::Variable(variable),
+                name,
+                value,
+            };
+            if OptionTable(&[UNSUPPORTED]).contains(name) {
+                return Err(option.error("Stoa cannot honour it; unset it"));
+            }
+            self.options.push(option);
+        }
+        Ok(())
+    }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let ignored = self
+            .options
             .iter()
-            .filter(|(option, _)| !flags.iter().any(|flag| flag.replaces(option)))
-            .map(|(_, text)| text.clone())
-            .collect()
+            .filter(|option| OptionTable(&[WITHOUT_EFFECT]).contains(option.name));
+        let ignored = ignored.map(|option| {
+            let reason = match option.name {
+                "partition" | "account" | "qos" => "the namespace or --framework selects the pool",
+                _ => "`stoa run` has no such option",
+            };
+            format!("{} has no effect: {reason}", option.place())
+        });
+        ignored.chain(self.late_line.map(|line| {
+            format!("line {line}: #SBATCH has no effect: it follows the first command")
+        }))
     }
 
-    /// Returns the number of Slurm's tasks. The script itself runs once, as in Slurm.
-    pub(crate) fn tasks(&self) -> u64 {
-        self.tasks
-            .or(self.tasks_per_node)
-            .unwrap_or(1)
-            .max(1)
-            .into()
+    /// Removes the options that a flag replaces, and with them their errors.
+    pub(crate) fn remove(&mut self, names: &[&str]) {
+        self.options.retain(|option| !names.contains(&option.name));
     }
 
-    pub(crate) fn gpus(&self) -> Option<String> {
-        let count = if self.is_gpus_per_task {
-            self.tasks()
-        } else {
-            1
-        };
-        let model = self.gpu_model.as_ref().map(|model| format!("{model}:"));
-        Some(format!(
-            "{}{}",
-            model.unwrap_or_default(),
-            u64::from(self.gpus?) * count
-        ))
+    /// Returns the last value of an option.
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        self.options
+            .iter()
+            .rfind(|option| option.name == name)
+            .map(|option| option.value.as_str())
     }
 
-    /// Returns the memory of a task with this many CPUs.
-    pub(crate) fn mem(&self, cpus: Option<&str>) -> Option<String> {
-        let count = if self.is_mem_per_cpu {
-            whole_cpus(cpus)
-        } else {
-            1
-        };
-        Some(format!("{}Ki", self.mem_kib?.saturating_mul(count)))
-    }
-
-    fn set(&mut self, option: &str, value: &str, place: &str) -> Result<(), OptionProblem> {
-        match option {
-            "--job-name" => self.name = Some(value.to_owned()),
-            "--array" => self.array = Some((place.to_owned(), value.to_owned())),
-            "--chdir" => self.workdir = Some(value.to_owned()),
-            "--output" => self.files.output = Some(value.to_owned()),
-            "--error" => self.files.error = Some(value.to_owned()),
-            "--open-mode" if value.starts_with(['a', 'A']) => self.files.appends = true,
-            "--open-mode" if value.starts_with(['t', 'T']) => self.files.appends = false,
-            "--open-mode" => return Err(Ignored("expected append or truncate")),
-            "--export" => self.set_exports(value)?,
-            "--time" => {
-                let limit =
-                    time_limit(value).ok_or(Refused("expected e.g. 90, 01:30:00 or 2-00:00:00"))?;
-                self.time = (limit.ms() > 0).then_some(limit);
-            }
-            "--cpus-per-task" => self.cpus = Some(count(value)?.to_string()),
-            "--mem" | "--mem-per-cpu" => {
-                self.mem_kib = Some(size_kib(value).ok_or(Refused("expected e.g. 500M or 4G"))?);
-                self.is_mem_per_cpu = option == "--mem-per-cpu";
-                if self.mem_kib == Some(0) {
-                    return Err(Refused(
-                        "a task cannot request all of a host's memory; add the flag --mem SIZE",
-                    ));
-                }
-            }
-            "--gres" => self.set_generic_resources(value)?,
-            "--gpus" | "--gpus-per-node" | "--gpus-per-task" => {
-                self.set_gpus(value)?;
-                self.is_gpus_per_task = option == "--gpus-per-task";
-            }
-            "--ntasks" => require_one_task(*self.tasks.insert(count(value)?))?,
-            "--ntasks-per-node" => require_one_task(*self.tasks_per_node.insert(count(value)?))?,
-            // Scripts with this old spelling have always been accepted.
-            "--tasks" | "--tasks-per-node" => {
-                self.tasks_per_node = value.parse().ok();
-                if self.tasks() > 1 {
-                    return Err(Ignored("only --cpus-per-task and --cpus request CPUs"));
-                }
-            }
-            _ => return check_unsupported(option, value),
+    /// Returns the last value of an option. As in Slurm, an invalid earlier one is an error too.
+    pub(crate) fn value<'a, T>(
+        &'a self,
+        name: &str,
+        parse: impl Fn(&'a str) -> Option<T>,
+        expected: &str,
+    ) -> CliResult<Option<T>> {
+        let mut last = None;
+        for option in self.options.iter().filter(|option| option.name == name) {
+            last = Some(
+                parse(&option.value)
+                    .ok_or_else(|| option.error(&format!("expected {expected}")))?,
+            );
         }
-        Ok(())
+        Ok(last)
     }
 
-    fn set_gpus(&mut self, text: &str) -> Result<(), OptionProblem> {
-        let (model, count) = parse_gpus(text).ok_or(Refused(
-            "expected e.g. 2 or a100:2; or add the flag --gpus N",
-        ))?;
-        (self.gpu_model, self.gpus) = (model.map(str::to_owned), Some(count));
-        Ok(())
+    /// Returns the name of the last of these options.
+    pub(super) fn last_of(&self, names: &[&str]) -> Option<&'static str> {
+        self.options
+            .iter()
+            .rev()
+            .map(|option| option.name)
+            .find(|name| names.contains(name))
     }
 
-    fn set_exports(&mut self, list: &str) -> Result<(), OptionProblem> {
-        if list.eq_ignore_ascii_case("ALL") {
-            return Err(Ignored("name each variable, here or with -e"));
-        }
-        self.exports = list
-            .split(',')
-            .filter(|entry| !["", "ALL", "NONE", "NIL"].contains(&entry.to_uppercase().as_str()))
-            .map(str::to_owned)
-            .collect();
-        Ok(())
+    /// Returns an error that names the option's last line.
+    pub(crate) fn error(&self, name: &str, problem: &str) -> CliError {
+        let option = self.options.iter().rfind(|option| option.name == name);
+        option.map_or_else(|| CliError::usage(problem), |option| option.error(problem))
     }
 
-    fn set_generic_resources(&mut self, list: &str) -> Result<(), OptionProblem> {
-        let mut outcome = Ok(());
-        for entry in list.split(',') {
-            match entry.split(':').next().unwrap_or_default() {
-                "none" => {}
-                "mps" | "shard" => {
-                    return Err(Refused("GPUs are not shared; add the flag --gpus N"));
-                }
-                name if name == "gpu" || count(name).is_ok() => self.set_gpus(entry)?,
-                _ => outcome = Err(Ignored("its entries other than gpu reserve nothing")),
-            }
-        }
-        outcome
+    /// Returns an option that shapes the task, and has another value in the lines of `other`.
+    pub(crate) fn task_difference(&self, other: &Self) -> Option<&'static str> {
+        let names = self
+            .options
+            .iter()
+            .chain(&other.options)
+            .map(|option| option.name);
+        let mut of_task = names.filter(|name| OptionTable(&[OF_TASK]).contains(name));
+        of_task.find(|name| self.text_of_line(name) != other.text_of_line(name))
+    }
+
+    fn text_of_line(&self, name: &str) -> Option<&str> {
+        self.options
+            .iter()
+            .rfind(|option| option.name == name && matches!(option.origin, OptionOrigin::Line(_)))
+            .map(|option| option.value.as_str())
     }
 }
 
-fn long_name(spelling: &str) -> &str {
-    let known = SPELLINGS.iter().find(|(long, short, shortest)| {
-        spelling == *short || spelling.starts_with(shortest) && long.starts_with(spelling)
-    });
-    known.map_or(spelling, |(long, ..)| *long)
-}
+impl SbatchOption {
+    fn error(&self, problem: &str) -> CliError {
+        CliError::usage(format!("{}: {problem}", self.place()))
+    }
 
-/// Judges an option that has no counterpart in a task.
-fn check_unsupported(option: &str, value: &str) -> Result<(), OptionProblem> {
-    match option {
-        // Slurm may grant the minimum of a range.
-        "--nodes" if value.split(['-', ',']).next().unwrap_or_default().parse() == Ok(1) => Ok(()),
-        "--nodes" => Err(Refused(
-            "Slurm runs the script on the first host only; add the flag --nodes N to run it on each",
-        )),
-        "hetjob" => Err(Refused("a script is one job; use a TaskGroup")),
-        "--dependency" => Err(Refused("add the flag --after NAME, which replaces it")),
-        "--begin" if value == "now" => Ok(()),
-        "--begin" | "--hold" => Err(Refused("the start cannot be delayed; remove it")),
-        "--input" if ["none", "/dev/null"].contains(&value) => Ok(()),
-        "--input" => Err(Refused(
-            "a script has no input; replace it with the command `exec <FILE`",
-        )),
-        "--partition" | "--account" | "--qos" => {
-            Err(Ignored("the namespace or --framework selects the pool"))
+    fn place(&self) -> String {
+        match self.origin {
+            OptionOrigin::Line(number) => format!("line {number}: #SBATCH --{}", self.name),
+            OptionOrigin::Variable(name) => format!("the variable SBATCH_{name}"),
         }
-        _ => Err(Ignored("`stoa run` has no such option")),
     }
 }
 
-fn require_one_task(tasks: u32) -> Result<(), OptionProblem> {
-    if tasks == 1 {
-        return Ok(());
+fn stray_word(word: &str) -> String {
+    if word == "hetjob" {
+        return "a script is one job; use a TaskGroup".to_owned();
     }
-    Err(Refused(
-        "a script is one task; add the flag --cpus N to run it once with all the CPUs, or use --array",
-    ))
-}
-
-fn count(text: &str) -> Result<u32, OptionProblem> {
-    text.parse().map_err(|_digits| Refused("expected a number"))
-}
-
-/// Parses Slurm's `[gpu:][MODEL:]N`, in which N is optional after `gpu`.
-pub(crate) fn parse_gpus(text: &str) -> Option<(Option<&str>, u32)> {
-    let is_model = |word: &str| {
-        !word.is_empty()
-            && word
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-    };
-    match Vec::from_iter(text.split(':'))[..] {
-        ["gpu"] => Some((None, 1)),
-        ["gpu", model] if model.starts_with(char::is_alphabetic) => {
-            is_model(model).then_some((Some(model), 1))
-        }
-        ["gpu", count] | [count] => Some((None, count.parse().ok()?)),
-        ["gpu", model, count] | [model, count] if is_model(model) => {
-            Some((Some(model), count.parse().ok()?))
-        }
-        _ => None,
+    // Word processors and web pages replace hyphens and spaces by characters that look like them.
+    match word.chars().find(|c| !c.is_ascii()) {
+        Some(c) => format!(
+            "{word:?} is no option; it has the character U+{:04X}, so type the line again",
+            u32::from(c)
+        ),
+        None => format!("{word:?} is no option; put a value with spaces in quotes"),
     }
 }

@@ -1,9 +1,14 @@
 //! The syntax of an `#SBATCH` line and of its values, as sbatch(1) reads them.
 
 use manifests::duration::Span;
+use manifests::kinds::submission::TimeLimitSignal;
+use manifests::signal::parse_signal;
 
-/// Splits a line at white space outside quotes, up to a comment.
-pub(super) fn words(line: &str) -> Vec<String> {
+/// How long before the time limit `--signal` is sent, unless it says so.
+const SIGNAL_LEAD_S: u16 = 60;
+
+/// Splits a line at white space outside quotes, up to a comment. Returns `None` if a quote is not closed.
+pub(super) fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word = String::new();
     let mut quote = None;
@@ -20,26 +25,23 @@ pub(super) fn words(line: &str) -> Vec<String> {
     }
     words.push(word);
     words.retain(|word| !word.is_empty());
-    words
+    quote.is_none().then_some(words)
 }
 
-/// Returns each option with its value, from `--time=5`, `--time 5`, `-t5` or `-t 5`.
-pub(super) fn pairs(words: &[String]) -> Vec<(&str, &str)> {
-    let mut pairs = Vec::new();
-    let mut words = words.iter().map(String::as_str).peekable();
-    while let Some(word) = words.next() {
-        let joined = if word.starts_with('-') && !word.starts_with("--") {
-            word.split_at_checked(2)
-                .filter(|(_, value)| !value.is_empty())
-        } else {
-            word.split_once('=')
-        };
-        pairs.push(joined.unwrap_or_else(|| {
-            let value = words.next_if(|next| !next.starts_with('-') || *next == "-1");
-            (word, value.unwrap_or_default())
-        }));
-    }
-    pairs
+/// Parses `[B:]SIGNAL[@SECONDS]`.
+pub(super) fn time_limit_signal(text: &str) -> Option<TimeLimitSignal> {
+    let (prefix, text) = text.split_once(':').unwrap_or(("", text));
+    let (signal, lead_s) = match text.split_once('@') {
+        Some((signal, lead)) => (signal, lead.parse().ok()?),
+        None => (text, SIGNAL_LEAD_S),
+    };
+    // `R` concerns the end of a reservation, which is a time limit too.
+    let is_known = prefix.chars().all(|c| "BbRr".contains(c));
+    is_known.then_some(TimeLimitSignal {
+        number: parse_signal(signal)?,
+        before: Span::from_secs(lead_s.into()),
+        to_script: prefix.contains(['B', 'b']),
+    })
 }
 
 /// Parses a time. Its fields are added up, so each may be of any size. Zero is no limit.

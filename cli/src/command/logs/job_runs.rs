@@ -15,6 +15,7 @@ use crate::command::work;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::final_state::{StatusFinality, finality};
 use crate::follow::ChangeFeed;
+use crate::wait::blocked::is_confirmed;
 
 /// The Job that an argument names, and the indexes if it names some.
 #[derive(Debug)]
@@ -69,11 +70,12 @@ impl JobRuns {
             (None, Some(completions)) => IndexSet::run_by(&decoded.metadata, completions).count(),
             (None, None) => spec.and_then(|spec| spec.parallelism).unwrap_or(1),
         };
+        let had_ended = has_ended(cluster, &job, &object, indexes.as_ref()).await?;
         Ok(Some(Self {
             job,
             means_one_pod: text.contains('/') && indexes.is_none(),
             has_several: count > 1,
-            had_ended: has_ended(&object, indexes.as_ref())?,
+            had_ended,
             argument: text.to_owned(),
             indexes,
             uid: decoded.uid().unwrap_or_default(),
@@ -121,7 +123,7 @@ impl JobRuns {
                     {
                         break;
                     }
-                    if has_ended(&object, self.indexes.as_ref())? {
+                    if has_ended(cluster, &self.job, &object, self.indexes.as_ref()).await? {
                         return Ok(());
                     }
                     is_listed = true;
@@ -150,9 +152,14 @@ impl JobRuns {
 }
 
 /// Whether the Job has ended, or all of these indexes have.
-fn has_ended(object: &Value, indexes: Option<&IndexSet>) -> CliResult<bool> {
+async fn has_ended(
+    cluster: &ClusterConnection,
+    job: &WorkRef,
+    object: &Value,
+    indexes: Option<&IndexSet>,
+) -> CliResult<bool> {
     match (finality("Job", object), indexes) {
-        (StatusFinality::Final(..), _) => Ok(true),
+        (StatusFinality::Final(result, _), _) => Ok(is_confirmed(cluster, job, &result).await),
         (StatusFinality::Stale, _) | (StatusFinality::Open, None) => Ok(false),
         (StatusFinality::Open, Some(indexes)) => {
             let status = decode::<Job>(object)?.status.unwrap_or_default();

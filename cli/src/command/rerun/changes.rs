@@ -10,14 +10,16 @@ use manifests::duration::Span;
 use manifests::kinds::TaskSpec;
 use manifests::resources::{DISK, MEM, ResourceList, canonical};
 
-use super::script::ScriptRerun;
-use crate::command::job_script::JobScript;
-use crate::command::run::{docker_size_to_quantity, escaped};
+use super::submission::SubmissionChanges;
+use crate::command::job_script::{Allocation, JobScript, variables};
+use crate::command::run::docker_size_to_quantity;
 use crate::exit::CliResult;
-use crate::output;
+use crate::slurm::export::Export;
 
 /// A Task runs again when its environment changes. This variable has the time of the request.
 const RERUN_VARIABLE: &str = "STOA_RERUN";
+
+const MEM_PREFIX: &str = "SLURM_MEM_PER_";
 
 /// The remedies for the usual failures: a bug, and too little time, memory or disk space.
 #[derive(Debug, clap::Args)]
@@ -34,11 +36,15 @@ pub(super) struct RerunFlags {
     /// New request and limit of disk space in the sandbox, e.g. 20Gi
     #[arg(long, value_name = "SIZE")]
     disk: Option<String>,
+    /// Replace the submitter's umask and variables by yours: ALL, NONE, or e.g. DATA,SEED=1. Another user's job needs this
+    #[arg(long, value_name = "LIST")]
+    export: Option<Export>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RerunChanges {
     pub(super) requested_at: String,
+    pub(super) export: Option<Export>,
     script: Option<JobScript>,
     time: Option<Span>,
     mem: Option<String>,
@@ -48,13 +54,9 @@ pub(super) struct RerunChanges {
 impl RerunChanges {
     pub(super) fn new(flags: RerunFlags, now: Timestamp) -> CliResult<Self> {
         let script = flags.script.as_deref().map(JobScript::read).transpose()?;
-        // The flags of the submission may have overridden those lines.
-        if script.as_ref().is_some_and(|it| it.options.has_any) {
-            let text = "of the #SBATCH lines, a rerun applies only those about output; --time and --mem change the limits";
-            output::warn(&[text.to_owned()]);
-        }
         Ok(Self {
             requested_at: now.to_string(),
+            export: flags.export,
             script,
             time: flags.time,
             mem: flags.mem.map(|size| docker_size_to_quantity(&size)),
@@ -64,10 +66,6 @@ impl RerunChanges {
 
     pub(super) const fn has_any(&self) -> bool {
         self.script.is_some() || self.time.is_some() || self.mem.is_some() || self.disk.is_some()
-    }
-
-    pub(super) const fn has_script(&self) -> bool {
-        self.script.is_some()
     }
 
     /// Returns each new size, after its resource's name in a Task and in a container.
@@ -80,13 +78,23 @@ impl RerunChanges {
             .filter_map(|(own, of_container, size)| Some((own, of_container, size.as_deref()?)))
     }
 
-    /// `provided` are the variables that the agent sets for this work beyond the usual ones.
-    pub(super) fn of_script(&self, provided: Vec<&'static str>) -> ScriptRerun<'_> {
-        ScriptRerun {
-            provided,
-            script: self.script.as_ref(),
-            mem: self.mem.as_deref(),
+    /// Returns the changes of the script. The caller adds those of the variables.
+    pub(super) fn of_submission(&self) -> SubmissionChanges<'_> {
+        let mut replaced_options = Vec::from_iter(self.time.map(|_| "time"));
+        replaced_options.extend(self.export.as_ref().map(|_| "export"));
+        if self.mem.is_some() {
+            replaced_options.extend(["mem", "mem-per-cpu", "mem-per-gpu"]);
         }
+        SubmissionChanges {
+            script: self.script.as_ref(),
+            replaced_options,
+            variables: None,
+        }
+    }
+
+    /// Returns the variable that tells a script of its new memory. It replaces all that start with [`MEM_PREFIX`].
+    fn mem_variable(&self) -> Option<(&'static str, String)> {
+        Allocation::mem_variable(self.mem.as_deref()?)
     }
 
     pub(super) fn apply_to_task(&self, spec: &mut TaskSpec) -> Result<(), &'static str> {
@@ -107,10 +115,20 @@ impl RerunChanges {
             set_size(&mut spec.resources, resource, size);
             set_size(&mut spec.limits, resource, size);
         }
-        self.replace_script(&mut spec.command)
+        if spec.script().is_some()
+            && let Some((name, value)) = self.mem_variable()
+        {
+            spec.env.retain(|name, _| !name.starts_with(MEM_PREFIX));
+            spec.env.insert(name.to_owned(), value);
+        }
+        Ok(())
     }
 
-    pub(super) fn apply_to_job(&self, job: &mut JobSpec) -> Result<(), &'static str> {
+    pub(super) fn apply_to_job(
+        &self,
+        job: &mut JobSpec,
+        has_script: bool,
+    ) -> Result<(), &'static str> {
         let pod = job.template.spec.get_or_insert_default();
         if let Some(time) = self.time {
             let seconds = time.ms().div_ceil(1_000).cast_signed();
@@ -118,15 +136,23 @@ impl RerunChanges {
             // A shorter deadline of the whole Job would stop the run again.
             job.active_deadline_seconds = job.active_deadline_seconds.map(|own| own.max(seconds));
         }
+        if has_script
+            && let Some((name, value)) = self.mem_variable()
+            && let Some(container) = pod.containers.first_mut()
+        {
+            let env = container.env.get_or_insert_default();
+            env.retain(|variable| !variable.name.starts_with(MEM_PREFIX));
+            env.push(variables::literal(name, &value));
+        }
         self.apply_to_containers(&mut pod.containers)
     }
 
     fn apply_to_containers(&self, containers: &mut [Container]) -> Result<(), &'static str> {
-        if self.sizes().next().is_none() && self.script.is_none() {
+        if self.sizes().next().is_none() {
             return Ok(());
         }
         let [only] = containers else {
-            return Err("it has several containers, so --mem, --disk and --script do not apply");
+            return Err("it has several containers, so --mem and --disk do not apply");
         };
         for (_, resource, size) in self.sizes() {
             let resources = only.resources.get_or_insert_default();
@@ -134,19 +160,6 @@ impl RerunChanges {
                 list.get_or_insert_default()
                     .insert(resource.to_owned(), Quantity(size.to_owned()));
             }
-        }
-        self.replace_script(only.command.as_mut().unwrap_or(&mut Vec::new()))
-    }
-
-    fn replace_script(&self, command: &mut Vec<String>) -> Result<(), &'static str> {
-        match &self.script {
-            Some(new) if JobScript::is_command(command) => {
-                *command = new.command.iter().map(|word| escaped(word)).collect();
-            }
-            Some(_) => {
-                return Err("it was not submitted with --script, so it has no script to replace");
-            }
-            None => {}
         }
         Ok(())
     }
@@ -197,7 +210,7 @@ mod tests {
                 active_deadline_seconds: own,
                 ..JobSpec::default()
             };
-            changes.apply_to_job(&mut job).unwrap();
+            changes.apply_to_job(&mut job, false).unwrap();
             assert_eq!(job.active_deadline_seconds, expected);
         }
     }

@@ -15,6 +15,7 @@ use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::final_state::{FinalResult, StatusFinality, finality};
 use crate::follow::ChangeFeed;
 use crate::output;
+use crate::wait::blocked::is_confirmed;
 
 /// Returns the Job that runs the task once for each index.
 pub(super) async fn manifest(
@@ -102,7 +103,9 @@ async fn wait_for_result(cluster: &ClusterConnection, job: &WorkRef) -> CliResul
                 // The items of a list have no kind.
                 object["kind"] = json!("Job");
                 object["apiVersion"] = json!("batch/v1");
-                if let StatusFinality::Final(result, _) = finality("Job", &object) {
+                if let StatusFinality::Final(result, _) = finality("Job", &object)
+                    && is_confirmed(cluster, job, &result).await
+                {
                     return Ok(result);
                 }
                 was_seen = true;

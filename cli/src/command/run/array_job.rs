@@ -7,6 +7,7 @@ use k8s_openapi::api::batch::v1::Job;
 use manifests::accept::POOL_ANNOTATION;
 use manifests::dependency::RequiredEnd;
 use manifests::kinds::gpu::GpuSelector;
+use manifests::kinds::submission::{SealedVariables, Submission};
 use manifests::kinds::{FrameworkSpec, PodSettings, RestartPolicy, Scheduler, Task, TaskSpec};
 use manifests::resources::{CPUS, DISK, GPUS, MEM};
 use manifests::workload::{ARRAY_ANNOTATION, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
@@ -36,6 +37,8 @@ const KEPT_S: i32 = 7 * 86_400;
 #[derive(Clone, Debug)]
 pub(super) struct ArrayRequest {
     indexes: IndexSet,
+    /// The first and the last index, and the step of a single range.
+    range: [i32; 3],
     completions: i32,
     throttle: i32,
     /// Whether it stands for `--nodes`.
@@ -62,6 +65,7 @@ impl ArrayRequest {
         let count = i32::from(count);
         Self {
             indexes: IndexSet::default().with(0..count),
+            range: [0, count - 1, 1],
             completions: count,
             throttle: count,
             has_peers: true,
@@ -88,10 +92,14 @@ impl ArrayRequest {
             None => (text, DEFAULT_THROTTLE),
         };
         let mut all: Vec<i32> = Vec::new();
+        let mut only_step = 1;
         for range in BTreeSet::from_iter(ranges.split(',')) {
             let (first, rest) = range.split_once('-').unwrap_or((range, range));
             let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
             let first = number(first, 0)?;
+            if !ranges.contains(',') {
+                only_step = number(step, 1)?;
+            }
             let step = usize::try_from(number(step, 1)?).ok()?;
             all.extend((first..=number(last, first)?).step_by(step));
             if all.len() > LISTED_MAX {
@@ -99,6 +107,7 @@ impl ArrayRequest {
             }
         }
         Some(Self {
+            range: [*all.iter().min()?, *all.iter().max()?, only_step],
             completions: all.iter().max()? + 1,
             indexes: IndexSet::default().with(all.into_iter()),
             throttle,
@@ -168,14 +177,12 @@ pub(super) fn job_manifest(
         "containers": [container(spec, array)?],
         "volumes": spec.volumes,
     });
-    // As in Slurm, an index that is preempted or loses its host runs again.
-    let disrupted = json!({"type": "DisruptionTarget", "status": "True"});
     let job = json!({"metadata": metadata, "spec": {
         "completionMode": "Indexed",
         "completions": array.completions,
         "parallelism": array.throttle.min(array.indexes.count()),
         "backoffLimitPerIndex": retries,
-        "podFailurePolicy": {"rules": [{"action": "Ignore", "onPodConditions": [disrupted]}]},
+        "podFailurePolicy": failure_policy(spec),
         // An index that is still stopping counts against the throttle.
         "podReplacementPolicy": "Failed",
         "ttlSecondsAfterFinished": KEPT_S,
@@ -188,8 +195,45 @@ pub(super) fn job_manifest(
     if array.has_peers {
         nodes_job::make_gang(&mut job)?;
     }
-    variables::ensure_for_array(&mut job);
+    if let Some(submission) = &spec.submission {
+        set_submission(&mut job, (**submission).clone());
+    }
     Ok(json!(job))
+}
+
+/// As in Slurm, an index that is preempted or loses its host runs again, unless its script forbids that.
+fn failure_policy(spec: &TaskSpec) -> Value {
+    let is_forbidden = spec
+        .script()
+        .is_some_and(|script| script.requeue == Some(false));
+    let action = if is_forbidden { "Count" } else { "Ignore" };
+    json!({"rules": [{"action": action, "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}]})
+}
+
+/// Gives the Job's Pods a submission. The Job keeps the only copy of the encrypted variables.
+pub(in crate::command) fn set_submission(job: &mut Job, mut submission: Submission) {
+    if let Some(variables) = submission
+        .variables
+        .as_mut()
+        .filter(|variables| !variables.data.is_empty())
+    {
+        let annotations = job.metadata.annotations.get_or_insert_default();
+        annotations.insert(
+            SealedVariables::ANNOTATION.to_owned(),
+            std::mem::take(&mut variables.data),
+        );
+    }
+    let template = job
+        .spec
+        .get_or_insert_default()
+        .template
+        .metadata
+        .get_or_insert_default();
+    let annotations = template.annotations.get_or_insert_default();
+    annotations.insert(
+        Submission::ANNOTATION.to_owned(),
+        json!(submission).to_string(),
+    );
 }
 
 fn annotations(spec: &TaskSpec, array: &ArrayRequest) -> BTreeMap<String, String> {
@@ -217,6 +261,14 @@ fn container(spec: &TaskSpec, array: &ArrayRequest) -> CliResult<Value> {
     );
     let index = json!({"fieldPath": format!("metadata.labels['{COMPLETION_INDEX_KEY}']")});
     env.push(json!({"name": variables::INDEX, "valueFrom": {"fieldRef": index}}));
+    if spec.script().is_some() && !array.has_peers {
+        let of_array = variables::of_array(&array.indexes, array.range).into_iter();
+        env.extend(
+            of_array
+                .filter(|variable| !spec.env.contains_key(&variable.name))
+                .map(|variable| json!(variable)),
+        );
+    }
     let mut resources = json!({});
     for (name, amount) in spec.resources.iter() {
         let amount = json!(amount.to_string());

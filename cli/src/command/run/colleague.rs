@@ -11,9 +11,6 @@ use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::exit::CliResult;
 use crate::output;
 
-/// What the agent sets for an account, and a script may therefore use.
-pub(in crate::command) const ACCOUNT_VARIABLES: [&str; 1] = ["HOME"];
-
 /// The user, in a namespace of colleagues.
 #[derive(Debug)]
 pub(in crate::command) struct Colleague {

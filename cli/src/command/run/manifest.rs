@@ -10,8 +10,10 @@ use manifests::kinds::gpu::GpuSelector;
 use serde_json::{Map, Value, json};
 
 use super::DEFAULT_FRAMEWORK;
-use crate::command::job_script::parse_gpus;
+use super::submission::JobPlace;
 use crate::exit::{CliError, CliResult};
+use crate::slurm::export::Export;
+use crate::slurm::options::parse_gpus;
 
 /// Flags that define the task's command and environment.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -62,6 +64,9 @@ pub(super) struct TaskFlags {
     /// Set an environment variable: KEY=VALUE, or KEY to copy its local value; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     env: Vec<String>,
+    /// Which of your variables the job gets: ALL, NONE, or e.g. DATA,SEED=1 [default: ALL for a script and among colleagues]
+    #[arg(long, value_name = "LIST")]
+    pub(super) export: Option<Export>,
     /// Publish a port: [[ADDRESS:]HOST_PORT:]TASK_PORT[/udp]; may be repeated
     #[arg(short, long, value_name = "PORT:PORT")]
     publish: Vec<String>,
@@ -78,6 +83,9 @@ pub(super) struct TaskFlags {
     /// Working directory
     #[arg(short, long, value_name = "DIR")]
     pub(super) workdir: Option<String>,
+    /// Start a script or a colleague's command in its sandbox, not in the current directory
+    #[arg(long, conflicts_with_all = ["workdir", "image"])]
+    pub(super) sandbox: bool,
     /// host, none, bridge, or a CNI configuration [default: bridge with --publish or --port, else host]
     #[arg(long, value_name = "MODE")]
     network: Option<String>,
@@ -115,6 +123,26 @@ impl TaskFlags {
         self.is_colleague && self.image.is_none()
     }
 
+    /// Starts the task in the current directory, or relative to it. An image has other directories.
+    pub(super) fn start_here(&mut self) -> CliResult {
+        if self.image.is_none() && !self.sandbox {
+            self.workdir = Some(absolute_dir(self.workdir.as_deref().unwrap_or("."))?);
+        }
+        Ok(())
+    }
+
+    pub(super) const fn place(&self, is_script: bool) -> JobPlace {
+        if self.image.is_some() {
+            JobPlace::Image
+        } else if self.is_colleague {
+            JobPlace::Account
+        } else if self.workdir.is_some() || is_script && !self.sandbox {
+            JobPlace::SharedDirectory
+        } else {
+            JobPlace::Sandbox
+        }
+    }
+
     /// Returns the model and the number of GPUs.
     fn gpus(&self) -> (Option<&str>, Option<&str>) {
         let text = self.gpus.as_deref().or(self.gres.as_deref());
@@ -123,6 +151,16 @@ impl TaskFlags {
             None => (None, text),
         }
     }
+}
+
+/// A path with a replaced character would name another directory.
+fn absolute_dir(path: &str) -> CliResult<String> {
+    let absolute = std::path::absolute(path)
+        .map_err(|error| CliError::usage("cannot find the current directory").with_cause(error))?;
+    absolute.into_os_string().into_string().map_err(|path| {
+        CliError::usage(format!("the directory {} is not UTF-8", path.display()))
+            .hint("rename it, or submit from another")
+    })
 }
 
 fn parse_gres(text: &str) -> Result<String, &'static str> {
@@ -499,7 +537,11 @@ mod tests {
     #[test]
     fn dollar_signs_are_escaped_only_where_the_agent_expands_them() {
         for (line, expected) in [
-            ("-- echo $$", json!({"command": ["echo"], "args": ["$$$$"]})),
+            ("-- echo $$", json!({"command": ["echo", "$$"]})),
+            (
+                "--time 1h -- $$",
+                json!({"command": ["$$"], "maxRunTime": "1h"}),
+            ),
             (
                 "-e A=$$ -- $$",
                 json!({"command": ["$$"], "env": {"A": "$$"}}),

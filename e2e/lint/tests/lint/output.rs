@@ -5,13 +5,15 @@ use std::path::Path;
 use super::{is_test, production, read, report, root, sources};
 
 /// The files that may use the standard streams directly.
-const EXEMPT_FILES: [&str; 5] = [
+const EXEMPT_FILES: [&str; 6] = [
     "cli/src/stdio.rs",
     // The destinations of the log. The writer wraps them.
     "cli/src/runtime.rs",
     "cli/src/systemd.rs",
     // These write a tar archive, and JSON for the parent process.
     "cli/src/command/claim/export.rs",
+    // It passes the streams of a job's tasks on.
+    "cli/src/slurm/step/streams.rs",
     "cli/src/up/rootless/holder.rs",
 ];
 

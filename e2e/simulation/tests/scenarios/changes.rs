@@ -110,6 +110,7 @@ fn different_value(field: &str) -> Value {
         "hostUsers" | "initProcess" | "expectOomKills" => json!(true),
         "namespaceUser" => json!(false),
         "submitter" => json!("ann"),
+        "submission" => json!({ "umask": 0o027 }),
         "gpuSelector" => json!({ "model": "a100" }),
         "network" => json!({ "mode": "Bridge" }),
         "ports" => json!([{ "containerPort": 8080 }]),

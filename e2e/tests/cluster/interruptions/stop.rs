@@ -58,6 +58,8 @@ impl StopMethod {
     pub(super) fn all() -> BTreeSet<Self> {
         let of_agents = rows! { StopReason:
             Requested => Cancellation,
+            // Only a script has this, so the tests of scripts in `cli` cover it.
+            Requeued => Cancellation,
             SpecChanged => SpecChange,
             AgentStopped => Shutdown,
             AgentRebooted => Reboot,

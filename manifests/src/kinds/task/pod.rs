@@ -105,6 +105,9 @@ pub struct PodSettings {
     /// If true, an earlier Pod of its index has failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retry: bool,
+    /// For a Pod with a submission: the number of earlier Pods of its index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_pods: Option<u32>,
     /// For a Pod with the annotation `stoa.dev/peers`: its index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rank: Option<u32>,

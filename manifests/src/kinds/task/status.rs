@@ -297,6 +297,9 @@ pub struct Process {
     /// The submitter as whose account the run executes, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
+    /// The user whose variables the run has, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variables_of: Option<String>,
     /// For a Pod with a rank: the hosts of its gang's Pods, by rank.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,

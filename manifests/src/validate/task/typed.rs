@@ -15,7 +15,7 @@ use crate::validate::{RuleViolations, SemanticValidator, SpecKind, ValueAtPath, 
 
 /// Fields that the typed rules do not read. They are not decoded, so that an error in one of them,
 /// such as a malformed duration, hides no other.
-const UNTYPED_FIELDS: [&str; 15] = [
+const UNTYPED_FIELDS: [&str; 16] = [
     "after",
     "constraints",
     "env",
@@ -28,6 +28,7 @@ const UNTYPED_FIELDS: [&str; 15] = [
     "resources",
     "restartPolicy",
     "retry",
+    "submission",
     "ttlAfterFinished",
     "unreachable",
     "uris",

@@ -120,6 +120,11 @@ impl RunDir {
         self.0.join("changes")
     }
 
+    /// Returns the directory with the files of the run's batch script.
+    pub(crate) fn script_dir(&self) -> PathBuf {
+        self.0.join("job")
+    }
+
     /// Creates the directory, unless it exists.
     pub(crate) fn ensure_dir(&self) -> io::Result<()> {
         match fs::create_dir(&self.0) {

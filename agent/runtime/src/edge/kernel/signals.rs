@@ -167,3 +167,9 @@ impl SignalRelay {
         }
     }
 }
+
+impl AsFd for SignalRelay {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}

@@ -16,7 +16,7 @@ use rustix::thread::disable_transparent_huge_pages;
 
 use super::run_markers::RlimitMarker;
 use super::steps::UserNamespace;
-use super::{cgroup, init, program, steps};
+use super::{cgroup, init, program, script, steps};
 use crate::IsolationStep;
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
@@ -46,10 +46,17 @@ impl LaunchStage {
     /// a PID namespace, this function returns once the command has exited.
     pub(super) fn run(mut self) -> ExitCode {
         let (code, message) = match self.prepare() {
-            Ok(None) => {
-                claim_terminal();
-                program::exec_plan(&self.plan, self.plan.argv0.as_ref())
-            }
+            Ok(None) => match script::launch::start(&mut self.plan, self.single_threaded) {
+                Ok(None) => {
+                    claim_terminal();
+                    program::exec_plan(&self.plan, self.plan.argv0.as_ref())
+                }
+                Ok(Some(copier)) => {
+                    drop(self);
+                    return copier.run();
+                }
+                Err(e) => (NOT_EXECUTABLE, e.to_string()),
+            },
             Ok(Some(command)) => {
                 let status_pipe = self.status_pipe.take();
                 let stop_signal = self.plan.stops_children.then_some(self.plan.stop_signal);

@@ -8,6 +8,7 @@ mod hooks;
 mod http_hook;
 mod log_instances;
 mod results;
+mod script;
 mod signals;
 mod stdio;
 mod termination_message;
@@ -25,6 +26,7 @@ use rustix::process::{Pid, WaitOptions, wait};
 use self::directives::DirectedRun;
 use self::hooks::HookProcess;
 pub use self::results::sync_result_volumes;
+use self::script::SupervisedScript;
 use self::stdio::{ContainerStdio, StdioOverride};
 use super::cgroup::OomWatch;
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
@@ -87,6 +89,8 @@ pub(super) struct SupervisedRun<'a> {
     pub(super) has_oom_kill: bool,
     /// Whether a stop from outside began before the run had its result.
     pub(super) was_stopped: bool,
+    /// Set if the run has a batch script.
+    pub(super) script: Option<SupervisedScript>,
     policy: &'static LifecyclePolicy,
     directed: DirectedRun,
     /// The standard streams of a Mesos task, which has one process.
@@ -177,6 +181,7 @@ impl<'a> SupervisedRun<'a> {
             oom_watch: None,
             has_oom_kill: false,
             was_stopped: false,
+            script: SupervisedScript::open(dir, spec)?,
             policy,
             directed: DirectedRun::new(dir, spec)?,
         };
@@ -306,6 +311,7 @@ impl<'a> SupervisedRun<'a> {
             retry_ms,
             self.children_check_ms(now_ms),
             self.directed.resize_at_ms,
+            self.script.as_ref().and_then(SupervisedScript::wake_ms),
         ];
         let wake_ms = wake_ms.into_iter().flatten().min();
         let timeout = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
@@ -317,6 +323,7 @@ impl<'a> SupervisedRun<'a> {
         let others = failures.map(AsFd::as_fd).chain([self.signals.as_fd()]);
         let others = others.chain(streams().flat_map(|stdio| stdio.watched()));
         let others = others.chain(self.terminal.watched());
+        let others = others.chain(self.script.as_ref().and_then(SupervisedScript::watched));
         self.pump.wait(&others.collect::<Vec<_>>(), timeout);
         self.terminal.copy(&mut self.pump, 0);
         if self
@@ -332,6 +339,8 @@ impl<'a> SupervisedRun<'a> {
         for index in 0..self.containers.len() {
             self.check_launch(index);
         }
+        self.check_script_request();
+        self.check_script_signal();
         let has_sigchld = self.handle_signals()?;
         if has_sigchld {
             self.reap()?;

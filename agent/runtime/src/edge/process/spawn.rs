@@ -29,7 +29,7 @@ pub(super) fn try_spawn(
     parent: &ParentProcess,
     single_threaded: SingleThreaded,
 ) -> Option<Pid> {
-    if plan.has_pid_namespace() || !plan.steps.iter().all(is_unconfined) {
+    if plan.has_pid_namespace() || plan.script.is_some() || !plan.steps.iter().all(is_unconfined) {
         return None;
     }
     let spawn = PreparedSpawn::new(plan).ok()?;

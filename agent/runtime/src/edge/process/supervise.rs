@@ -26,6 +26,7 @@ use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
 use crate::edge::kernel::signals::{self, SupervisorSignals};
 use crate::edge::kernel::{clock, procs, readonly_exe};
+use crate::script::ScriptRequest;
 use crate::{ExitCause, OomScope, RunExit, RunSpec, StopReason};
 
 /// Exit code if another supervisor has claimed the run.
@@ -211,10 +212,19 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         cause
     };
     let started_us = process_set.started.as_ref().map(|started| started.at_us);
-    let mut end = RunExit {
-        stopped: process_set
+    let request = process_set
+        .script
+        .as_ref()
+        .and_then(|script| script.request.as_ref());
+    let stopped = if request == Some(&ScriptRequest::Requeue) {
+        Some(StopReason::Requeued)
+    } else {
+        process_set
             .is_interrupted()
-            .then_some(StopReason::AgentStopped),
+            .then_some(StopReason::AgentStopped)
+    };
+    let mut end = RunExit {
+        stopped,
         before_stop: !process_set.was_stopped && !is_forced,
         host_out_of_memory: oom == Some(OomScope::Host),
         peak_memory_bytes,

@@ -414,6 +414,14 @@ impl ConditionWriter {
         ) {
             let message = "the Pod has ended because its node went down";
             self.announce(status, "DisruptionTarget", "TerminationByKubelet", message);
+        } else if run.reason.as_deref() == Some(manifests::lifecycle::REQUEUED) {
+            let message = "the Pod's script has requeued itself";
+            self.announce(
+                status,
+                "DisruptionTarget",
+                manifests::lifecycle::REQUEUED,
+                message,
+            );
         } else if run.state == TaskState::GoneByOperator && !is_true(status, "DisruptionTarget") {
             let message = "PodGC: node no longer exists";
             self.announce(status, "DisruptionTarget", "DeletionByPodGC", message);

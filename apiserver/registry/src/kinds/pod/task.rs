@@ -86,6 +86,7 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
         revocable: annotations.is_revocable,
         expected_duration: annotations.expected_duration,
         uris: annotations.uris,
+        submission: annotations.submission,
         gpu_selector: annotations.gpu_selector,
         ..TaskSpec::default()
     };
@@ -226,6 +227,10 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
         array: is_array_pod(&pod.metadata, spec),
         retry: annotations.is_retry,
+        earlier_pods: annotations
+            .submission
+            .is_some()
+            .then_some(annotations.earlier_pods),
         rank: annotations.index.filter(|_| pod_has_peers(&pod.metadata)),
         gang: annotations.gang,
         job_deadline: annotations.job_deadline,

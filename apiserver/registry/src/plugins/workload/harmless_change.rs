@@ -105,13 +105,14 @@ impl WorkloadChange<'_> {
     }
 }
 
-/// Removes what a queue sets when it starts a Job. Returns the `nodeSelector`.
+/// Removes what a queue sets when it starts a Job, and the time limit. Returns the `nodeSelector`.
 fn take_placement(template: &mut PodTemplateSpec) -> BTreeMap<String, String> {
     let labels = &mut template.metadata.get_or_insert_default().labels;
     labels
         .get_or_insert_default()
         .retain(|key, _| !key.starts_with(QUEUE_PREFIX));
     let spec = template.spec.get_or_insert_default();
+    spec.active_deadline_seconds = None;
     spec.tolerations = None;
     spec.scheduling_gates = None;
     spec.node_selector.take().unwrap_or_default()

@@ -54,7 +54,8 @@ const GUARD_STEPS: [&str; 8] = [
 ];
 
 /// The other such steps, which restrict no user, or have a counterpart for Tasks.
-const OTHER_STEPS: [&str; 12] = [
+const OTHER_STEPS: [&str; 13] = [
+    "variables::check_pod",
     "submitter::check_ephemeral_containers",
     "annotations::warn",
     "run_time::warn_of_maximum",

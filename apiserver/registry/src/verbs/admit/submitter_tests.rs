@@ -137,3 +137,53 @@ fn a_colleague_adds_no_container_to_a_pod() {
     lab.user = User::new("eva", "users");
     lab.patch("ephemeralcontainers", &debug).unwrap();
 }
+
+fn evas_submission() -> Value {
+    json!({"variables": {"user": "eva", "id": "1f", "data": "AA=="}})
+}
+
+#[test]
+fn nobody_submits_work_with_another_users_variables() {
+    let command = task("t", &json!({"submission": evas_submission()}));
+    let mut pod = process_pod();
+    pod["metadata"]["annotations"] = json!({"stoa.dev/submission": evas_submission().to_string()});
+    let mut template =
+        json!({"metadata": {"annotations": pod["metadata"]["annotations"]}, "spec": pod["spec"]});
+    template["spec"]["restartPolicy"] = json!("Never");
+    let job = object("Job", json!({"template": template}));
+    for work in [group(&command), command, pod, job] {
+        let mut lab = lab();
+        lab.user = User::new("bob", "users");
+        assert_rejected(lab.create(&work), "variables of eva");
+        lab.user = User::new("eva", "users");
+        lab.create_with_members(&work).unwrap();
+    }
+}
+
+#[test]
+fn another_user_runs_a_task_again_only_without_its_variables() {
+    for (spec, is_allowed) in [
+        (
+            json!({"priority": 3, "maxRunTime": "1h", "killed": true}),
+            true,
+        ),
+        (json!({"command": ["env"]}), false),
+        (json!({"env": {"STOA_RERUN": "now"}}), false),
+        (json!({"submission": {"script": {"text": "env"}}}), false),
+        (json!({"command": ["env"], "submission": null}), true),
+    ] {
+        let mut lab = lab();
+        lab.create(&task("t", &json!({"submission": evas_submission()})))
+            .unwrap();
+        lab.user = User::new("bob", "users");
+        let patched = lab.patch(
+            "",
+            &json!({"kind": "Task", "metadata": {"name": "t"}, "spec": spec}),
+        );
+        if is_allowed {
+            patched.unwrap();
+        } else {
+            assert_rejected(patched, "variables of eva");
+        }
+    }
+}

@@ -1,15 +1,12 @@
 //! Builds the Task of a script, from the flags and the script's `#SBATCH` lines.
 
-use std::collections::BTreeSet;
-
-use manifests::workload::peer_variable_names;
 use serde_json::{Value, json};
 
-use super::{TaskFlags, docker_size_to_quantity, parse_env, task_manifest};
-use crate::command::job_script::variables::{self, ScriptResources};
-use crate::command::job_script::{JobScript, OverridingFlag, ScriptContext};
-use crate::command::run::ACCOUNT_VARIABLES;
+use super::{TaskFlags, docker_size_to_quantity, task_manifest};
+use crate::command::job_script::{Allocation, AllocationFlags, JobScript};
+use crate::command::run::submission::JobPlace;
 use crate::exit::CliResult;
+use crate::slurm::export::Export;
 
 /// A script, and the parts of the command line that are not in [`TaskFlags`].
 pub(in crate::command::run) struct ScriptSubmission<'a> {
@@ -17,107 +14,103 @@ pub(in crate::command::run) struct ScriptSubmission<'a> {
     pub(crate) name: Option<&'a str>,
     pub(crate) arguments: &'a [String],
     pub(crate) has_parents: bool,
-    pub(crate) is_array: bool,
-    pub(crate) has_peers: bool,
+    pub(crate) nodes: Option<u32>,
 }
 
 impl ScriptSubmission<'_> {
-    /// Like [`task_manifest`]. Flags override the `#SBATCH` lines, and only the result is checked.
+    /// Like [`task_manifest`]. Flags override the `#SBATCH` lines.
     pub(in crate::command::run) fn manifest(&self, given: &TaskFlags) -> CliResult<Value> {
-        let options = &self.script.options;
-        let mut flags = given.clone();
-        flags.time = flags.time.or(options.time);
-        flags.cpus = flags.cpus.or_else(|| options.cpus.clone());
-        flags.gpus = flags.gpus.or(flags.gres.take()).or_else(|| options.gpus());
-        flags.mem = flags.mem.or_else(|| options.mem(flags.cpus.as_deref()));
-        flags.env = [
-            self.variables(&flags),
-            options.exports.clone(),
-            given.env.clone(),
-        ]
-        .concat();
-        self.script.check(&self.context(given, &flags.env))?;
-
-        // As in Slurm, a script starts where it was submitted. An image has other directories.
-        let requested = options.workdir.as_deref().unwrap_or(".");
-        let directory = match (&flags.workdir, &flags.image) {
-            (Some(_), _) => ".".to_owned(),
-            (None, Some(_)) => requested.to_owned(),
-            (None, None) => std::path::absolute(requested)?.display().to_string(),
+        let lines = &self.script.lines;
+        let replacing = AllocationFlags {
+            nodes: self.nodes,
+            cpus: given.cpus.clone(),
+            mem: given.mem.as_deref().map(docker_size_to_quantity),
+            gpus: given.gpus.clone().or_else(|| given.gres.clone()),
+            time: given.time,
+            has_parents: self.has_parents,
         };
-        let mut task = task_manifest(&flags, self.name, &[])?;
+        let allocation = Allocation::new(lines, replacing)
+            .map_err(|error| error.at(&format!("--script {}", self.script.name)))?;
+        let variables = allocation
+            .variables
+            .into_iter()
+            .chain(self.variables(given)?);
+        let mut flags = TaskFlags {
+            cpus: allocation.flags.cpus,
+            mem: allocation.flags.mem,
+            gpus: allocation.flags.gpus,
+            gres: None,
+            time: allocation.flags.time,
+            env: variables
+                .map(|(name, value)| format!("{name}={value}"))
+                .chain(given.env.clone())
+                .collect(),
+            // The script replaces an image's entrypoint.
+            is_command: true,
+            ..given.clone()
+        };
+        if !flags.sandbox {
+            flags.workdir = flags
+                .workdir
+                .or_else(|| lines.text("chdir").map(str::to_owned));
+            flags.start_here()?;
+        }
+
+        let command = [std::slice::from_ref(&self.script.name), self.arguments].concat();
+        let mut task = task_manifest(&flags, self.name, &command)?;
         // Time for a checkpoint, as in an array's Pods and in Slurm.
         task["spec"]["killPolicy"] = json!({"gracePeriod": "30s"});
-        task["spec"]["command"] = json!(self.script.command);
-        task["spec"]["args"] = std::iter::once(&directory)
-            .chain(self.arguments)
-            .cloned()
-            .collect();
+        task["spec"]["submission"]["script"] = json!(self.script.spec);
         // Unlike Slurm's names, ours are unique.
         if self.name.is_none()
-            && let Some(prefix) = options.name.as_deref().and_then(name_prefix)
+            && let Some(prefix) = lines.text("job-name").and_then(name_prefix)
         {
             task["metadata"]["generateName"] = json!(prefix);
         }
         Ok(task)
     }
 
-    /// Returns Slurm's variables as `NAME=VALUE`.
-    fn variables(&self, flags: &TaskFlags) -> Vec<String> {
-        let options = &self.script.options;
-        let resources = ScriptResources {
-            cpus: flags.cpus.clone(),
-            mem: flags.mem.as_deref().map(docker_size_to_quantity),
-            gpus: flags.gpus().1.map(str::to_owned),
-            tasks: options.tasks(),
-        };
-        let mut all = Vec::from_iter(
-            resources
-                .variables()
-                .iter()
-                .map(|(name, value)| format!("{name}={value}")),
-        );
-
+    /// Returns the variables that describe the submission.
+    fn variables(&self, flags: &TaskFlags) -> CliResult<Vec<(&'static str, String)>> {
+        let lines = &self.script.lines;
+        let host = rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned();
+        let mut all = vec![("SLURM_SUBMIT_HOST", host)];
         // Scripts name files after the job, so its own line outranks the task's name.
-        let job_name = options.name.as_deref().or(self.name);
-        all.extend(job_name.map(|name| format!("{}={name}", variables::JOB_NAME)));
-        let host = rustix::system::uname();
-        all.push(format!(
-            "SLURM_SUBMIT_HOST={}",
-            host.nodename().to_string_lossy()
-        ));
-        if flags.image.is_none()
-            && let Ok(directory) = std::env::current_dir()
-        {
-            all.push(format!("SLURM_SUBMIT_DIR={}", directory.display()));
+        all.extend(
+            lines
+                .text("job-name")
+                .or(self.name)
+                .map(|name| ("SLURM_JOB_NAME", name.to_owned())),
+        );
+        let mode = lines.text("open-mode").and_then(|mode| mode.get(..1));
+        all.extend(mode.map(|letter| ("SLURM_OPEN_MODE", letter.to_lowercase())));
+        if flags.image.is_none() && !flags.sandbox {
+            all.push(("SLURM_SUBMIT_DIR", super::absolute_dir(".")?));
         }
-        all
+
+        let list = lines.text("export").filter(|_| flags.export.is_none());
+        all.extend(
+            list.filter(|list| !list.eq_ignore_ascii_case("ALL"))
+                .map(|list| ("SLURM_EXPORT_ENV", list.to_owned())),
+        );
+        // Slurm then gives the variables of a login. Results in `~` must not end up in the sandbox.
+        let export = self.export(flags);
+        if !export.has_all
+            && !export.names("HOME")
+            && flags.place(true) == JobPlace::SharedDirectory
+        {
+            all.extend(std::env::var("HOME").ok().map(|home| ("HOME", home)));
+        }
+        Ok(all)
     }
 
-    fn context(&self, given: &TaskFlags, env: &[String]) -> ScriptContext {
-        let flags = [
-            given.time.is_some().then_some(OverridingFlag::Time),
-            given.cpus.is_some().then_some(OverridingFlag::Cpus),
-            given.mem.is_some().then_some(OverridingFlag::Mem),
-            given.gpus().1.map(|_| OverridingFlag::Gpus),
-            self.has_peers.then_some(OverridingFlag::Nodes),
-            self.has_parents.then_some(OverridingFlag::After),
-        ];
-        let mut names = BTreeSet::from_iter(parse_env(env).keys().cloned());
-        if self.is_array {
-            names.insert(variables::ARRAY_UID.to_owned());
-        }
-        if self.has_peers {
-            names.extend(peer_variable_names().map(str::to_owned));
-        }
-        if given.has_account() {
-            names.extend(ACCOUNT_VARIABLES.map(str::to_owned));
-        }
-        ScriptContext::new(
-            names,
-            flags.into_iter().flatten().collect(),
-            given.image.is_some(),
-        )
+    /// Returns which of this process's variables the script gets.
+    pub(in crate::command::run) fn export(&self, flags: &TaskFlags) -> Export {
+        let of_line = self.script.lines.text("export").map(Export::parse);
+        flags.export.clone().or(of_line).unwrap_or(Export::ALL)
     }
 }
 

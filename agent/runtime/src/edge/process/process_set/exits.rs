@@ -13,6 +13,8 @@ use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::kill;
 use crate::edge::process::supervise::log_run_error;
+use crate::program::NOT_FOUND;
+use crate::script::ScriptRequest;
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
@@ -22,6 +24,7 @@ impl SupervisedRun<'_> {
         }
         // The process may have reported a launch error just before exiting.
         self.check_launch(index);
+        self.check_script_request();
         let container = &mut self.containers[index];
         let Some(mut process) = container.process.take() else {
             return;
@@ -34,7 +37,23 @@ impl SupervisedRun<'_> {
             // In a PID namespace, the kernel kills them instead.
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
         }
-        let termination = process.termination(status);
+        let mut termination = process.termination(status);
+        if container.plan.script.is_some()
+            && let Some(request) = self
+                .script
+                .as_ref()
+                .and_then(|script| script.request.as_ref())
+        {
+            termination = match request {
+                ScriptRequest::Fail(message) => {
+                    ContainerTermination::StartFailed(NOT_FOUND.into(), message.clone())
+                }
+                // The script has not done its work yet, even if it has exited with 0.
+                ScriptRequest::Requeue => ContainerTermination::Terminated(ProcessExit::Signaled(
+                    container.plan.stop_signal,
+                )),
+            };
+        }
         // A Pod's container that starts again decides no result, so it keeps its code as under a kubelet.
         let keeps_code = self.spec.pod().is_some() && self.lifecycle.restarts_after_success(index);
         let is_unhealthy = self.lifecycle.is_unhealthy(index) && !keeps_code;

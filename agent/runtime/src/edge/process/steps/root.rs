@@ -259,9 +259,19 @@ fn apply_mount(
             let options = CString::new(format!("mode=755,size={bytes}"))?;
             rootfs.mount(at, "tmpfs", restricted, &options)
         }
+        MountSource::Overlay { dir } => overlay_dir(rootfs, at, dir),
         MountSource::Masked => mask_path(rootfs, at),
         MountSource::ReadOnly => remount_read_only(rootfs, at),
     }
+}
+
+fn overlay_dir(rootfs: &ContainerRoot, at: &Path, dir: &Path) -> io::Result<()> {
+    let Some(found) = rootfs.find(at)? else {
+        return Ok(());
+    };
+    let added = rootfs.find(dir)?.ok_or(ErrorKind::NotFound)?;
+    let mount_point = PathBuf::from(fd_path(&found));
+    overlay::mount_layers(&[added, found], None, &mount_point)
 }
 
 fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {

@@ -4,9 +4,11 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::gpu::GpuSelector;
+use manifests::kinds::submission::Submission;
 use manifests::kinds::{PodGang, PodSettings, Uri};
 use manifests::workload::{
-    ARRAY_ANNOTATION, COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, PEERS_ANNOTATION,
+    ARRAY_ANNOTATION, COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY,
+    PEERS_ANNOTATION,
 };
 use manifests::{codec, names, validate};
 use serde_json::{Value, json};
@@ -28,6 +30,8 @@ pub(crate) struct PodAnnotations {
     pub(super) gpu_selector: Option<Box<GpuSelector>>,
     pub(super) index: Option<u32>,
     pub(super) is_retry: bool,
+    pub(super) earlier_pods: u32,
+    pub(super) submission: Option<Box<Submission>>,
     /// The names of the ports whose host port the allocator chooses.
     pub(in crate::kinds::pod) host_ports: Vec<String>,
 }
@@ -41,7 +45,8 @@ impl PodAnnotations {
     pub(crate) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
-    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 12] = [
+    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 13] = [
+        Submission::ANNOTATION,
         PEERS_ANNOTATION,
         GpuSelector::MODEL_ANNOTATION,
         GpuSelector::MEMORY_ANNOTATION,
@@ -60,6 +65,12 @@ impl PodAnnotations {
     #[must_use]
     pub(crate) fn of(pod: &Pod) -> Self {
         Self::parse(&pod.metadata, &mut FieldCauses::default())
+    }
+
+    /// Returns the user whose variables a valid Pod gets, if it gets any.
+    pub(crate) fn variables_user(pod: &Value) -> Option<String> {
+        let text = pod["metadata"]["annotations"][Submission::ANNOTATION].as_str()?;
+        Some(codec::from_str::<Submission>(text).ok()?.variables?.user)
     }
 
     pub(in crate::kinds::pod) fn path(key: &str) -> String {
@@ -129,7 +140,11 @@ impl PodAnnotations {
             PodSettings::EXPECT_OOM_KILLS_ANNOTATION => self.expects_oom_kills = parse_bool(text)?,
             ARRAY_ANNOTATION | PEERS_ANNOTATION => _ = parse_bool(text)?,
             COMPLETION_INDEX_KEY => self.index = text.parse().ok(),
-            INDEX_FAILURES_KEY => self.is_retry = text != "0",
+            INDEX_FAILURES_KEY | INDEX_IGNORED_FAILURES_KEY => {
+                self.is_retry |= key == INDEX_FAILURES_KEY && text != "0";
+                self.earlier_pods = self.earlier_pods.saturating_add(text.parse().unwrap_or(0));
+            }
+            Submission::ANNOTATION => self.submission = Some(parse_submission(text)?),
             GpuSelector::MODEL_ANNOTATION => {
                 check_task_fields(json!({"gpuSelector": {"model": text}}))?;
                 self.gpu_selector.get_or_insert_default().model = Some(text.to_owned());
@@ -167,6 +182,12 @@ fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
     };
     check_task_fields(json!({"uris": uris}))?;
     codec::from_value(&uris).map_err(|error| error.to_string())
+}
+
+fn parse_submission(text: &str) -> Result<Box<Submission>, String> {
+    let submission: Value = codec::from_str(text).map_err(|error| error.to_string())?;
+    check_task_fields(json!({"submission": submission}))?;
+    codec::from_value(&submission).map_err(|error| error.to_string())
 }
 
 /// Returns the first error of a Task with these fields in its spec.

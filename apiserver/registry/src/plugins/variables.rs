@@ -1,0 +1,66 @@
+//! Guards a submitter's variables. Whoever decides what a task runs can make it print them, so only
+//! their user and administrators may.
+
+use manifests::kinds::TaskSpec;
+use objects::status::StatusError;
+
+use super::host_permissions::{self, AGENT_USERS};
+use super::{AdmissionAttributes, submitter};
+use crate::kinds::pod::task::PodAnnotations;
+use crate::kinds::task::specs;
+
+/// The fields of a Pod in which an update can start other code.
+const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
+
+/// Checks a Task, or each member of a TaskGroup.
+pub(crate) fn check_tasks(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    // The controllers copy a group's entries, which this step has checked.
+    if request.context.user.is_system() || !request.is_enforced() {
+        return Ok(());
+    }
+    for spec in specs::all(&request.write.resource, &request.object, request.old) {
+        if let Some(user) = spec.now["submission"]["variables"]["user"].as_str()
+            && submitter::is_submission(&spec)
+        {
+            check_user(request, user)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks a new Pod, and a change of a Pod's containers.
+pub(crate) fn check_pod(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let pod = &*request.object;
+    let is_kept = request.old.is_some_and(|old| {
+        CONTAINER_LISTS
+            .iter()
+            .all(|list| old["spec"][list] == pod["spec"][list])
+    });
+    if is_kept || !request.is_for_user() {
+        return Ok(());
+    }
+    PodAnnotations::variables_user(pod).map_or(Ok(()), |user| check_user(request, &user))
+}
+
+/// Checks the template of a workload whose author the requester becomes. A check of its Pods would
+/// not suffice: the variables' user might later restart what somebody else has written.
+pub(super) fn check_template(
+    request: &AdmissionAttributes<'_>,
+    spec: &TaskSpec,
+) -> Result<(), StatusError> {
+    spec.sealed_variables()
+        .map_or(Ok(()), |sealed| check_user(request, &sealed.user))
+}
+
+fn check_user(request: &AdmissionAttributes<'_>, user: &str) -> Result<(), StatusError> {
+    let context = request.context;
+    if context.requester().name == user
+        || host_permissions::may_use(request.namespace(), context, AGENT_USERS)
+    {
+        return Ok(());
+    }
+    Err(request.forbidden(&format!(
+        "it has the variables of {user}, so only that user may change what it runs or run it again; \
+         `stoa rerun --export=ALL` runs it with your variables instead"
+    )))
+}

@@ -1,0 +1,94 @@
+//! What `stoa rerun` changes in a stored submission: the script, and the submitter's variables and umask.
+
+use k8s_openapi::api::batch::v1::Job;
+use manifests::codec;
+use manifests::kinds::submission::{SealedVariables, Submission};
+use serde_json::Value;
+
+use crate::cluster::ClusterConnection;
+use crate::command::job_script::{JobScript, SbatchLines};
+use crate::command::run::Colleague;
+use crate::command::run::submission::{JobPlace, local_umask, local_variables, seal};
+use crate::exit::CliResult;
+use crate::slurm::export::Export;
+
+#[derive(Debug, Default)]
+pub(super) struct SubmissionChanges<'a> {
+    pub(super) script: Option<&'a JobScript>,
+    /// The `#SBATCH` options that the rerun's own flags replace.
+    pub(super) replaced_options: Vec<&'static str>,
+    /// The variables that replace the stored ones, which may be none. This process's umask comes with them.
+    pub(super) variables: Option<Option<SealedVariables>>,
+}
+
+impl SubmissionChanges<'_> {
+    pub(super) fn apply(&self, stored: &mut Option<Box<Submission>>) -> Result<(), String> {
+        if let Some(variables) = &self.variables {
+            let stored = stored.get_or_insert_default();
+            stored.variables.clone_from(variables);
+            stored.umask = Some(local_umask());
+        }
+        let Some(new) = self.script else {
+            return Ok(());
+        };
+        let script = stored
+            .as_mut()
+            .and_then(|submission| submission.script.as_mut());
+        let script = script
+            .ok_or("it has no script to replace; delete it, and submit it again with --script")?;
+
+        // The task keeps its shape, so the new script would not get what it asks for.
+        let mut before = SbatchLines::parse(&script.text).unwrap_or_default();
+        let mut after = new.lines.clone();
+        before.remove(&self.replaced_options);
+        after.remove(&self.replaced_options);
+        if let Some(option) = after.task_difference(&before) {
+            return Err(format!(
+                "the script changes #SBATCH --{option}; a rerun has the flags --time, --mem and --export, and \
+                 anything else needs a new submission"
+            ));
+        }
+        *script = new.spec.clone();
+        Ok(())
+    }
+}
+
+/// Returns the submission of a Job's Pods.
+pub(super) fn of_job(job: &Job) -> Option<Box<Submission>> {
+    let annotations = job
+        .spec
+        .as_ref()?
+        .template
+        .metadata
+        .as_ref()?
+        .annotations
+        .as_ref()?;
+    codec::from_str(annotations.get(Submission::ANNOTATION)?).ok()
+}
+
+/// Encrypts this process's variables for a rerun of the object.
+pub(super) async fn seal_variables(
+    cluster: &ClusterConnection,
+    export: &Export,
+    object: &Value,
+) -> CliResult<Option<SealedVariables>> {
+    let is_process_job = object
+        .pointer("/spec/template/spec/runtimeClassName")
+        .is_some_and(|class| class == "process");
+    let has_image = !is_process_job
+        && ["/spec/image", "/spec/template", "/spec/tasks/0/spec/image"]
+            .iter()
+            .any(|path| object.pointer(path).is_some());
+    let place = if has_image {
+        JobPlace::Image
+    } else if Colleague::find(cluster).await?.is_some() {
+        JobPlace::Account
+    } else {
+        JobPlace::SharedDirectory
+    };
+    let variables = local_variables(export, place)?;
+    if variables.is_empty() {
+        return Ok(None);
+    }
+    seal(cluster, variables).await.map(Some)
+}

@@ -1,0 +1,126 @@
+//! `Submission`: what a job takes along from the shell that submitted it (docs/decisions/097-submissions.md).
+
+mod file_pattern;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::file_pattern::expand_file_pattern;
+use super::{RestartPolicy, TaskSpec};
+use crate::duration::Span;
+
+/// The submitter's context, and her script. `stoa run` sets it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Submission {
+    /// The umask of the task's processes. Default 18, which is octal 022.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 511))]
+    pub umask: Option<u32>,
+    /// The submitter's environment variables, encrypted. `env` takes precedence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variables: Option<SealedVariables>,
+    /// A batch script. The first word of `command` is then its file name, and the others are its arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<Script>,
+}
+
+impl Submission {
+    /// The annotation of a Pod that sets its task's `submission`, as JSON.
+    pub const ANNOTATION: &str = "stoa.dev/submission";
+}
+
+/// Environment variables that only the servers can decrypt, and only for a run of this user's work.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SealedVariables {
+    /// Whose they are. Only that user and administrators may change what the task runs, or enter it.
+    #[serde(default)]
+    pub user: String,
+    /// Distinguishes them from the user's other variables.
+    #[serde(default)]
+    #[schemars(regex(pattern = "^[0-9a-f]{0,32}$"))]
+    pub id: String,
+    /// The ciphertext. The Pods of a Job leave it out, and use their Job's annotation `stoa.dev/variables`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub data: String,
+}
+
+impl SealedVariables {
+    /// The annotation of a Job that holds `data` once for all its Pods.
+    pub const ANNOTATION: &str = "stoa.dev/variables";
+    /// The resource that encrypts variables.
+    pub const PLURAL: &str = "sealedvariables";
+
+    /// Returns a name that no other variables of the namespace have. An id contains no slash.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.id, self.user)
+    }
+}
+
+/// A batch script, which gets Slurm's variables and commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Script {
+    /// The script.
+    #[schemars(length(min = 1, max = 65_536))]
+    pub text: String,
+    /// The file of standard output, as a filename pattern of `sbatch`. The log gets a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
+    /// The same for standard error. Defaults to `output`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// If true, a run appends to these files instead of emptying them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub append: bool,
+    /// A signal that announces the time limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal: Option<TimeLimitSignal>,
+    /// If true, the task runs again after a preemption or the loss of its host, whatever its restart
+    /// policy. If false, the script cannot requeue itself either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requeue: Option<bool>,
+}
+
+/// A signal that a script gets once, before its time limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TimeLimitSignal {
+    /// The signal's number.
+    #[schemars(range(min = 1, max = 64))]
+    pub number: i32,
+    /// How long before the limit it is sent.
+    pub before: Span,
+    /// If true, the script's own process gets it. Otherwise the tasks of `srun` do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub to_script: bool,
+}
+
+impl TaskSpec {
+    /// Returns the submitter's variables, if the task has any.
+    #[must_use]
+    pub fn sealed_variables(&self) -> Option<&SealedVariables> {
+        self.submission.as_ref()?.variables.as_ref()
+    }
+
+    /// Returns the task's batch script, if it has one.
+    #[must_use]
+    pub fn script(&self) -> Option<&Script> {
+        self.submission.as_ref()?.script.as_ref()
+    }
+
+    /// Whether the task's script has `#SBATCH --requeue`.
+    #[must_use]
+    pub fn requeues(&self) -> bool {
+        self.script()
+            .is_some_and(|script| script.requeue == Some(true))
+    }
+
+    /// Whether the task runs again after a preemption, or after its host has stopped it.
+    #[must_use]
+    pub fn restarts_when_interrupted(&self) -> bool {
+        self.restart_policy != RestartPolicy::Never || self.requeues()
+    }
+}
