@@ -316,7 +316,7 @@ impl RunPreparer {
     /// Image garbage collection: removes long-unused images, or all unused images under disk
     /// pressure.
     async fn collect_images(&self) {
-        for tick in 0_u64.. {
+        for tick in 0..u64::MAX {
             tokio::time::sleep(DISK_CHECK_INTERVAL).await;
             let images = self.images.clone();
             let data_dir = self.data_dir.clone();

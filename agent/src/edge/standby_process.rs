@@ -38,7 +38,6 @@ const DRAIN_MAX: Duration = Duration::from_secs(240);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the standby of the agent that is at the other end of standard input.
-#[must_use]
 pub fn standby() -> ExitCode {
     run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

@@ -28,7 +28,6 @@ pub struct ReviewInbox {
 
 impl ReviewInbox {
     /// Returns the allocator's verdict, which is `Unavailable` if none runs.
-    #[must_use]
     pub fn review(&self, review: LaunchReview) -> BoxFuture<'static, LaunchVerdict> {
         let verdict = self
             .clone()
@@ -37,7 +36,6 @@ impl ReviewInbox {
     }
 
     /// Returns a framework's scores, if an allocator runs.
-    #[must_use]
     pub fn score(
         &self,
         namespace: &str,

@@ -61,7 +61,7 @@ pub(super) async fn run(monitor: &DiskMonitor, client: &kube::Client, agent: &st
     let agents: Api<Agent> = Api::all(client.clone());
     let mut changed = None::<Milli>;
     let mut measured_free = 0;
-    for check in 0_u64.. {
+    for check in 0..u64::MAX {
         tokio::time::sleep(CHECK_INTERVAL).await;
         // Disk pressure keeps new tasks away, and must not cost a reservation its agent.
         if let Ok(stats) = measure(data_dir.root())

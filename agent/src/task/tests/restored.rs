@@ -49,7 +49,6 @@ fn a_restarted_agent_reports_an_end_again_too() {
         end: Some(exited(3)),
         kill: Some(kill_by(9)),
         reported: true,
-        ..RunDiskState::default()
     };
     let spec = RunSpec {
         namespace: "n".to_owned(),

@@ -40,7 +40,6 @@ impl MesosReport {
     }
 
     /// The exit code of the command.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         match self.outcome() {
             Ok(()) => ExitCode::SUCCESS,

@@ -167,7 +167,7 @@ fn lock(log: &Mutex<AckLog>) -> MutexGuard<'_, AckLog> {
 /// Creates objects sequentially on one server, without retries.
 async fn write_loop(client: Client, prefix: String, log: Arc<Mutex<AckLog>>) {
     let maps: Api<ConfigMap> = Api::namespaced(client, objects::NAMESPACE);
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let name = format!("{prefix}-{number}");
         let mut map = ConfigMap::default();
         map.metadata.name = Some(name.clone());

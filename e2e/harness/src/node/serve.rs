@@ -131,6 +131,7 @@ impl NodeRequestHandler {
         })
     }
 
+    #[expect(clippy::result_large_err, reason = "the error is the response")]
     async fn view_at(&self, revision: Revision) -> Result<StoreView, NodeResponse> {
         let reached = self.store.wait_revision(revision, REVISION_TIMEOUT).await;
         reached.map_err(|new| NodeResponse::TooNew {

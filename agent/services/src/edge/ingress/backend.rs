@@ -119,6 +119,10 @@ impl BackendConnection {
         }
     }
 
+    #[expect(
+        clippy::result_large_err,
+        reason = "hyper returns the request for a retry"
+    )]
     pub(super) async fn send(&mut self, request: Request<RequestBody>) -> SendResult {
         let mut response = pin!(match &mut self.sender {
             BackendSender::Http1(sender, _) => sender.try_send_request(request),

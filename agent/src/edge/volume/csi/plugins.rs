@@ -117,7 +117,7 @@ impl CsiVolumes {
         let agents = Api::<Agent>::all(client.clone());
         let mut last = PluginScan::default();
         let mut published = None;
-        for scan in 0_u64.. {
+        for scan in 0..u64::MAX {
             let must_probe = scan.is_multiple_of(SCANS_PER_PROBE);
             let found = self.scan(must_probe, timeout, &mut last).await;
             let list = found.values().map(|it| it.description.published.clone());

@@ -30,7 +30,7 @@ impl CsiVolumes {
 
     /// Runs forever. Its first round recovers from a restart.
     pub(super) async fn resync(&self) {
-        for round in 1_u64.. {
+        for round in 1..u64::MAX {
             for key in self.keys() {
                 let record = self.open(&key).map(|dir| dir.record).unwrap_or_default();
                 let live: Vec<_> = record

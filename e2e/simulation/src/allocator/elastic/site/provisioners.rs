@@ -229,6 +229,6 @@ impl SimulatedSite {
             patch.as_object_mut()?.remove("metadata");
         }
         server.patch(resource, &key, &patch).ok()?;
-        Some(server.get(resource, &key).cloned().unwrap_or(before)).filter(|_| !self.fault(30))
+        (!self.fault(30)).then(|| server.get(resource, &key).cloned().unwrap_or(before))
     }
 }
