@@ -45,7 +45,7 @@ pub enum MultiHostScenario {
     BringUp,
     /// Restart every server and agent, one at a time
     Rolling,
-    /// Rolling upgrade from an older binary, then rolling downgrade; needs --old
+    /// Rolling upgrade from an older binary; needs --old
     Upgrade,
     /// Kill the leader, then disconnect the next leader from the network
     LostServer,

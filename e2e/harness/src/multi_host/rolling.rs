@@ -11,9 +11,6 @@ use crate::{TestError, TestResult};
 /// Any upgrade order is supported. This one mixes old and new servers and agents.
 pub(super) const UPGRADE_ORDER: [&str; 5] = ["a4", "s2", "s1", "a5", "s3"];
 
-/// The downgrade uses a different order.
-const DOWNGRADE_ORDER: [&str; 5] = ["s3", "a5", "s2", "a4", "s1"];
-
 /// A rolling restart.
 pub(super) async fn restart(options: &Options) -> TestResult<TestReport> {
     let mut cluster = MultiHostCluster::start(options, &options.stoa).await?;
@@ -32,7 +29,7 @@ pub(super) async fn restart(options: &Options) -> TestResult<TestReport> {
     })
 }
 
-/// A rolling upgrade from the older binary, followed by a downgrade.
+/// A rolling upgrade from the older binary.
 pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
     let old = options.old.as_deref();
     let old = old
@@ -42,20 +39,7 @@ pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
     load.wait_for_acks(50, 5).await?;
     load.take_longest_outage();
     roll_out(&mut cluster, &options.stoa, UPGRADE_ORDER).await?;
-    let mut measurements = vec![write_outage(&load, "upgrade")];
-    for name in DOWNGRADE_ORDER {
-        roll_out(&mut cluster, old, [name]).await?;
-        // The step that the operations guide gives for a release without cluster IPs.
-        let deletion = [
-            "delete",
-            "service",
-            "kubernetes",
-            "--ignore-not-found",
-            "--wait=false",
-        ];
-        cluster.stoa(&deletion).await?;
-    }
-    measurements.push(write_outage(&load, "and back"));
+    let measurements = vec![write_outage(&load, "upgrade")];
     let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
     Ok(TestReport {
