@@ -40,11 +40,11 @@ def wait(what: str, condition: Callable[[], bool]) -> None:
 
 
 @contextmanager
-def own_server(stoa: str, directory: Path, usage_history_bytes: int = 0) -> Iterator[Path]:
+def own_server(stoa: str, directory: Path) -> Iterator[Path]:
     """Runs a server without agents, and yields its kubeconfig."""
     kubeconfig = directory / "kubeconfig"
     flags = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--agent-timeout=24h", "--log-level=error"]
-    savings = ["--audit-log-path=off", f"--usage-history-bytes={usage_history_bytes}", "--snapshot-interval=0"]
+    savings = ["--audit-log-path=off", "--usage-history-bytes=0", "--snapshot-interval=0"]
     probe = [stoa, f"--kubeconfig={kubeconfig}", "get", "serviceaccount/default"]
     with subprocess.Popen([stoa, "server", f"--data-dir={directory}", *flags, *savings], env={}) as server:
         try:

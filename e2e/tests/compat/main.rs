@@ -33,12 +33,8 @@ fn main() -> ExitCode {
         "kubectl_lines::stoa_does_what_kubectl_does",
         kubectl_lines::stoa_does_what_kubectl_does,
     );
-    let released = Prerequisite::pypi().trial(
-        "kubectl_lines::stoa_does_what_the_last_release_did",
-        kubectl_lines::stoa_does_what_the_last_release_did,
-    );
     let trials = trials.chain(console::trials()).chain(schedulers::trials());
-    let trials = trials.chain([parity, lines, released]).collect();
+    let trials = trials.chain([parity, lines]).collect();
     let conclusion = libtest_mimic::run(&Arguments::from_args(), trials);
     kubectl::runner::stop_shared_servers();
     conclusion.exit_code()

@@ -31,37 +31,6 @@ pub struct KeyedTokenBuckets<K, const RATES: usize> {
     takes_until_cleanup: usize,
 }
 
-/// A [`TokenRate`] in milliseconds, for [`EventTokens`].
-#[derive(Clone, Copy, Debug)]
-pub struct EventRate {
-    /// The size of the bucket.
-    pub burst: u64,
-    /// The time in which the bucket gains one token.
-    pub interval_ms: u64,
-}
-
-/// A [`TokenBucket`] with the interface of release 0.2.0.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct EventTokens(TokenBucket);
-
-impl EventTokens {
-    /// Takes a token, if there is one.
-    pub fn take(&mut self, rate: EventRate, now_ms: u64) -> bool {
-        self.0
-            .take(rate.into(), Duration::from_millis(now_ms))
-            .is_ok()
-    }
-}
-
-impl From<EventRate> for TokenRate {
-    fn from(rate: EventRate) -> Self {
-        Self {
-            burst: rate.burst.try_into().unwrap_or(u32::MAX),
-            interval: Duration::from_millis(rate.interval_ms),
-        }
-    }
-}
-
 impl TokenRate {
     /// Returns the rate of this many tokens per second. A zero counts as one.
     #[must_use]
