@@ -28,7 +28,7 @@ use tracing::{info, warn};
 
 use self::routing_mode::RoutingMode;
 use super::bridge::BridgeManager;
-use super::mirror::{self, KindMirror, is_unknown_kind};
+use super::mirror::{self, KindMirror};
 use super::peer_routes::{self, PeerRoutes};
 use super::policies::wait_for;
 use super::problem::{ProblemCondition, ProblemText, RESYNC_INTERVAL};
@@ -122,7 +122,7 @@ impl ClusterNetwork {
         tokio::join!(
             reconcile,
             Box::pin(prober::run(self, member)),
-            mirror::follow(&member.client, &self.blocks),
+            mirror::follow(&member.client, &self.blocks, &self.problem),
             self.problem.report(&member.client, &member.agent),
         );
     }
@@ -148,8 +148,7 @@ impl ClusterNetwork {
         }
     }
 
-    /// Prepares the bridge for a new run. Returns `None` if the cluster has no PodNetwork, as with
-    /// servers of an earlier release.
+    /// Prepares the bridge for a new run. Returns `None` if the cluster has no PodNetwork.
     pub(super) async fn hold_bridge(
         self: &Arc<Self>,
         member: &ClusterMember,
@@ -380,7 +379,10 @@ pub(super) async fn read_range(client: &kube::Client) -> Result<Option<(Subnet, 
     let spec = loop {
         match networks.get(POD_NETWORK_NAME).await {
             Ok(network) => break network.spec,
-            Err(kube::Error::Api(status)) if is_unknown_kind(Some(status.code)) => {
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                return Err((NO_CLAIM, status.message));
+            }
+            Err(kube::Error::Api(status)) if status.code == 404 => {
                 warn!("the cluster has no PodNetwork; other hosts cannot reach this run's address");
                 return Ok(None);
             }

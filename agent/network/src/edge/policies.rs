@@ -119,8 +119,8 @@ impl PolicyEnforcer {
         };
         tokio::join!(
             enforce,
-            mirror::follow(client, &self.policies),
-            mirror::follow(client, &self.peer_sets),
+            mirror::follow(client, &self.policies, &self.problem),
+            mirror::follow(client, &self.peer_sets, &self.problem),
             self.problem.report(client, agent),
         );
     }
