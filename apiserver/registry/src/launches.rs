@@ -3,12 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
-use manifests::accept::{
-    AcceptRefusal, LaunchRefusal, LaunchReview, OfferLaunch, RefusalCause, check_offer,
-};
-use manifests::kinds::{GROUP, OfferSpec};
-use manifests::resources::Ranges;
+use manifests::accept::{AcceptRefusal, LaunchRefusal, LaunchReview, RefusalCause};
+use manifests::kinds::GROUP;
 use objects::status::{GroupResource, StatusCause, StatusError};
 
 /// What a plan launches.
@@ -25,11 +21,8 @@ pub struct PlannedLaunches {
 pub(crate) struct PlannedAccept {
     /// The index of its operation, if the request is a transaction.
     pub operation: Option<usize>,
-    /// The name and the spec of the offer in its URL.
+    /// The name of the offer in its URL.
     pub name: String,
-    pub offer: OfferSpec,
-    /// Whether its offers have different reservations.
-    pub mixes_sources: bool,
     /// The uids of the tasks that may wait instead of starting, by their path in the body.
     pub may_wait: BTreeMap<String, String>,
 }
@@ -75,50 +68,6 @@ impl PlannedLaunches {
             Some(n) => failure.with_path_prefix(&format!("operations[{n}]")),
             None => failure,
         }
-    }
-
-    /// Stands in for a leader of release 0.3.0 during an upgrade. That leader reviews nothing, and charges
-    /// only what it has offered, so the tasks must keep to what their offers show.
-    #[must_use]
-    pub fn check_for_earlier_leader(&self, now: Timestamp) -> Vec<LaunchRefusal> {
-        let all = self.accepts.iter().zip(&self.review.launches).enumerate();
-        all.flat_map(|(at, (accept, launch))| accept.check(at, launch, now))
-            .collect()
-    }
-}
-
-impl PlannedAccept {
-    fn check(&self, at: usize, launch: &OfferLaunch, now: Timestamp) -> Vec<LaunchRefusal> {
-        if self.mixes_sources {
-            let text =
-                "offers of different reservations can be combined once the leader is upgraded";
-            let refusal = RefusalCause::Invalid.because(text).at("offers");
-            return vec![LaunchRefusal {
-                launch: at,
-                refusal,
-            }];
-        }
-        let mut attributes = self.offer.labels.clone();
-        attributes.extend(self.offer.attributes.clone());
-        let mut left = launch.resources.exact().unwrap_or_default();
-        let mut refusals = Vec::new();
-        for (n, reviewed) in launch.tasks.iter().enumerate() {
-            let spec = &reviewed.task.spec;
-            let mut taken = spec.resources.exact().unwrap_or_default();
-            let ports = reviewed
-                .ports
-                .as_ref()
-                .and_then(|it| it.parse::<Ranges>().ok());
-            taken.set_ports(ports.unwrap_or_default());
-            let fits = taken
-                .fits_in(&left)
-                .map_err(|all| AcceptRefusal::shortfall(&all));
-            match fits.and_then(|()| check_offer(&self.offer, &attributes, spec, now)) {
-                Ok(()) => left = left.saturating_sub(&taken),
-                Err(refusal) => refusals.push(LaunchRefusal::of_task(at, n, refusal)),
-            }
-        }
-        refusals
     }
 }
 

@@ -107,15 +107,7 @@ impl ApiEngine {
     /// # Errors
     /// 503 without an allocator that has them.
     pub(crate) async fn scores(&self, request: ScoreRequest<'_>) -> Result<Bytes, StatusError> {
-        let mut response = self.store.call_leader(request.encode()).await?;
-        // A leader of release 0.4.0 scores only offers.
-        if response.is_empty() && request.all_agents {
-            let of_offers = ScoreRequest {
-                all_agents: false,
-                ..request
-            };
-            response = self.store.call_leader(of_offers.encode()).await?;
-        }
+        let response = self.store.call_leader(request.encode()).await?;
         if response.is_empty() {
             return Err(StatusError::unavailable(
                 "the leader's allocator has no scores yet; try again",
@@ -135,10 +127,8 @@ impl ApiEngine {
     ) -> Result<LaunchVerdict, StatusError> {
         let launches = &mut staged.launches;
         launches.review.dry_run = job.request.dry_run;
-        let leadership = *self.store.leadership().borrow();
-        if leadership.is_local
-            && let Some((reviewer, _)) = self.allocator.0.get()
-        {
+        let is_leader = self.store.leadership().borrow().is_local;
+        if is_leader && let Some((reviewer, _)) = self.allocator.0.get() {
             return Ok(reviewer(std::mem::take(&mut launches.review)).await);
         }
         let mut payload = PREFIX.to_vec();
@@ -148,18 +138,7 @@ impl ApiEngine {
             Err(store::TxnError::Timeout) => return Ok(LaunchVerdict::Unavailable),
             response => response?,
         };
-        if !response.is_empty() {
-            return codec::from_slice(&response).map_err(StatusError::internal);
-        }
-        let refusals = launches.check_for_earlier_leader(job.request.now);
-        Ok(if refusals.is_empty() {
-            LaunchVerdict::Allowed {
-                epoch: leadership.epoch,
-                terms: Default::default(),
-            }
-        } else {
-            LaunchVerdict::Refused(refusals)
-        })
+        codec::from_slice(&response).map_err(StatusError::internal)
     }
 }
 

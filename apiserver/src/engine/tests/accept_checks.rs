@@ -43,30 +43,6 @@ fn names(all: &[&str]) -> Value {
 }
 
 #[tokio::test]
-async fn under_an_earlier_leader_a_task_must_keep_to_its_offer() {
-    let fixture = EngineFixture::start().await;
-    let on = |agent| json!({"constraints": [{"attribute": "agent", "operator": "In", "values": [agent]}]});
-    accept(&fixture, launch(on("a1")), "").await.unwrap();
-    for (spec, field) in [
-        (on("a2"), "tasks[0].spec.constraints"),
-        (
-            json!({"resources": {"cpus": "99"}}),
-            "tasks[0].spec.resources",
-        ),
-        (
-            json!({"ports": [{"containerPort": 8080}]}),
-            "tasks[0].spec.resources",
-        ),
-    ] {
-        let refused = accept(&fixture, launch(spec), "").await.unwrap_err();
-        assert!(
-            refused.code() == 422 && refused.message().contains(field),
-            "{refused}"
-        );
-    }
-}
-
-#[tokio::test]
 async fn a_verdict_of_an_earlier_epoch_commits_nothing() {
     let fixture = EngineFixture::start().await;
     let epoch = fixture.engine.store().leadership().borrow().epoch;

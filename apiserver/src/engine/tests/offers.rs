@@ -1,5 +1,9 @@
-//! An offer can be accepted only once, and only within its resources.
+//! An offer can be accepted only once, and a refused accept changes nothing.
 
+use std::future::ready;
+
+use futures::FutureExt;
+use manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
@@ -62,6 +66,19 @@ async fn a_rejected_accept_changes_nothing() {
     let fixture = EngineFixture::start().await;
     fixture.create("offers", offer("o")).await.unwrap();
     fixture.create("tasks", task("x")).await.unwrap();
+    let refuse = |_| {
+        let refusal = RefusalCause::Invalid.because("it does not fit");
+        ready(LaunchVerdict::Refused(vec![LaunchRefusal {
+            launch: 0,
+            refusal,
+        }]))
+        .boxed()
+    };
+    let no_scores = |_: crate::ScoreRequest<'_>| ready(None).boxed();
+    fixture
+        .engine
+        .allocator
+        .connect(Box::new(refuse), Box::new(no_scores));
     let large = json!({"metadata": {"name": "z"}, "spec": {"command": ["true"], "resources": {"cpus": "4"}}});
     for (body, code) in [
         (json!({"tasks": [{"name": "nobody"}]}), 404),

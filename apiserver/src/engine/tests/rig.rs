@@ -187,8 +187,15 @@ impl EngineFixture {
         let directory = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
         let store = store(directory.path(), &stop, limits).await;
-        // No allocator runs, so the leader responds to a review as one of release 0.3.0 does.
-        store.set_leader_handler(Arc::new(|_| Box::pin(async { bytes::Bytes::new() })));
+        // The leader allows every launch. The allocator's rules have their tests in the controllers.
+        let leadership = store.leadership();
+        store.set_leader_handler(Arc::new(move |_| {
+            let verdict = manifests::accept::LaunchVerdict::Allowed {
+                epoch: leadership.borrow().epoch,
+                terms: Default::default(),
+            };
+            Box::pin(async move { serde_json::to_vec(&verdict).unwrap().into() })
+        }));
         let engine = ApiEngine::new(store, AuthorizationMode::open());
         let user = User::new("admin", MASTERS);
         Self {

@@ -65,8 +65,6 @@ pub(super) fn record(
     staged.launches.accepts.push(PlannedAccept {
         operation,
         name: offer.name().to_owned(),
-        offer: offer.spec.clone(),
-        mixes_sources: accepted.mixes_sources(),
         may_wait,
     });
 }
