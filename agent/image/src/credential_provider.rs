@@ -54,9 +54,8 @@ impl TryFrom<String> for CacheDuration {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        // Stoa 0.3.0 also accepted forms that Go does not, such as `PT1H`.
         let duration = parse_go_duration(&text).map(SignedDuration::from_nanos);
-        let duration = duration.or_else(|| text.parse().ok()).ok_or_else(|| {
+        let duration = duration.ok_or_else(|| {
             format!("{text:?} is not a duration; write for example \"12h\", \"1m30s\" or \"0\"")
         })?;
         Ok(Self(duration.try_into().unwrap_or_default()))
@@ -120,7 +119,7 @@ mod tests {
             );
             CredentialProvider::parse_config(text.as_bytes(), Path::new("/bin"))
         };
-        for (text, seconds) in [("0", 0), (".5m", 30), ("1s1.5m", 91), ("PT1M", 60)] {
+        for (text, seconds) in [("0", 0), (".5m", 30), ("1s1.5m", 91)] {
             assert_eq!(
                 parse(text).unwrap()[0].default_cache_duration.0.as_secs(),
                 seconds

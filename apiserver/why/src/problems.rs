@@ -36,9 +36,6 @@ const FAILURE_MEMORY: SignedDuration = SignedDuration::from_hours(24);
 /// A workload is listed if two of its Pods were evicted within this time, although it has replaced them.
 const EVICTION_MEMORY: SignedDuration = SignedDuration::from_mins(15);
 
-/// How release 0.4.0 starts its note about the webhooks that have no Service.
-const WEBHOOK_URLS_NOTE: &str = "the webhook URLs of";
-
 /// The response of `GET /apis/stoa.dev/v1/problems`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
@@ -52,9 +49,8 @@ pub struct ProblemList {
     pub progressing: usize,
     /// What was not examined, and why.
     pub unchecked: BTreeSet<String>,
-    /// Whether every check that exists was made. Release 0.4.0 does not send it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) is_complete: Option<bool>,
+    /// Whether every check that exists was made.
+    pub(crate) is_complete: bool,
 }
 
 impl ProblemList {
@@ -62,13 +58,7 @@ impl ProblemList {
     /// they do not count.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        // A server of release 0.4.0 says it only in its notes, whose wording can no longer change.
-        let is_complete = self.is_complete.unwrap_or_else(|| {
-            self.unchecked
-                .iter()
-                .all(|note| note.starts_with(WEBHOOK_URLS_NOTE))
-        });
-        self.items.is_empty() && is_complete
+        self.items.is_empty() && self.is_complete
     }
 }
 

@@ -145,7 +145,7 @@ impl LoadedImageSync {
             to_listing(&self.client.list(None).await?)
         };
 
-        // An older server does not say whether it was restored.
+        // The listing has no cluster if the servers were not asked.
         if !listing.cluster.is_empty() {
             self.images.reconcile_loaded(listing.clone()).await?;
         }
@@ -168,10 +168,6 @@ impl ArchiveClient {
         let path = format!("{}{query}", ArchivedImage::PATH);
         match self.get(&path).await {
             Ok(body) => codec::from_slice(&body).map_err(io::Error::other),
-            // The servers are of a release without archives.
-            Err(error) if matches!(error.code(), Some(403 | 404)) => {
-                Ok(ArchivedImageList::default())
-            }
             Err(error) => Err(io::Error::other(client::error_chain(&error))),
         }
     }

@@ -161,9 +161,7 @@ pub(crate) async fn metrics(
         .into_parts();
     if !head.status.is_success() {
         let code = head.status.as_u16();
-        let reason = format!(
-            "agent \"{agent}\" has no metrics ({code}); it may be running an older release"
-        );
+        let reason = format!("agent \"{agent}\" has no metrics ({code})");
         return Err(StatusError::unavailable(reason));
     }
     let text = read_response(context, agent, body).await?;

@@ -67,10 +67,7 @@ pub(super) async fn handle(
         .await?
         .into_parts();
     if !head.status.is_success() {
-        let text = format!(
-            "agent {name:?} has no page {page} ({}); it may be running an older release",
-            head.status
-        );
+        let text = format!("agent {name:?} has no page {page} ({})", head.status);
         return Err(StatusError::unavailable(text));
     }
     let is_json = head

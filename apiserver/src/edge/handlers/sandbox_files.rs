@@ -66,12 +66,6 @@ pub(super) async fn handle(
         let text = agent_proxy::error_text(body).await;
         return Err(match head.status.as_u16() {
             403 => StatusError::forbidden_text(format!("{file} leads out of the sandbox")),
-            // Stoa 0.3 has only the other pages, and no code of its own for that.
-            404 if text.is_empty() || text.starts_with("unknown endpoint") => {
-                StatusError::bad_request(format!(
-                    "agent \"{agent}\" runs a release that does not serve files/{page}; upgrade it"
-                ))
-            }
             404 => {
                 StatusError::not_found(&resource, &file).map_messages(|_| format!("{file}: {text}"))
             }

@@ -69,7 +69,7 @@ pub async fn list_problems(
         omitted,
         progressing,
         unchecked,
-        is_complete: Some(is_complete),
+        is_complete,
     })
 }
 

@@ -139,22 +139,6 @@ fn listed(resource: Option<&str>) -> Vec<String> {
 }
 
 #[test]
-fn a_list_of_release_0_4_0_is_understood() {
-    let list = |items: &str, note: &str| -> ProblemList {
-        let rest = "kind: ProblemList, apiVersion: stoa.dev/v1, omitted: 0, progressing: 0";
-        read(&format!(
-            "{{{rest}, items: [{items}], unchecked: ['{note}']}}"
-        ))
-    };
-    assert!(list("", "the webhook URLs of a").is_healthy());
-    assert!(!list("", "the servers: no permission").is_healthy());
-
-    let why = "{kind: Why, apiVersion: stoa.dev/v1, summary: s, lines: [a], references: []}";
-    let problem = format!("{{level: Failing, reason: R, namespace: ns, count: 1, why: {why}}}");
-    assert_eq!(list(&problem, "").items[0].why.lines, ["a"]);
-}
-
-#[test]
 fn present_problems_are_grouped_by_cause_and_the_worst_is_first() {
     assert_eq!(
         listed(None),

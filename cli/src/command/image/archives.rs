@@ -106,8 +106,6 @@ impl ImageTargets {
         }
         match self.cluster.send(request).await {
             Ok(response) => return Ok(decode::<ArchivedImageList>(&response.value)?.items),
-            // The servers are of a release without archives.
-            Err(error) if error.is_not_found() => {}
             // The permission for `agents/images` is enough for the agents.
             Err(error) if error.code() == Some(403) => {
                 output::warn(&[format!("skipping the servers: {error}")]);

@@ -16,7 +16,7 @@ pub(super) async fn print_clients(cluster: &ClusterConnection, order: TopSortOrd
     let list: ServerLoadList = fetch(cluster, ServerLoadList::PATH).await?;
     for name in &list.missing {
         output::warn(&[format!(
-            "the clients of server {name} are missing: it did not respond, or runs an older release"
+            "the clients of server {name} are missing: it did not respond"
         )]);
     }
     let mut rows = Vec::new();

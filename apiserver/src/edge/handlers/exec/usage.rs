@@ -153,9 +153,7 @@ pub(crate) async fn fetch(
     let (head, body) = response.await?.into_parts();
     if !head.status.is_success() {
         let code = head.status.as_u16();
-        return Err(format!(
-            "it returned status {code}; it may be running an older release"
-        ));
+        return Err(format!("it returned status {code}"));
     }
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
