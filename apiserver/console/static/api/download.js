@@ -20,7 +20,7 @@ export async function readBlob(path, bytesMax, signal) {
   );
   const reader = response.body?.getReader();
   const chunks = [];
-  for (let size = 0; reader && size < bytesMax; ) {
+  for (let size = 0; reader && size < bytesMax;) {
     const { done, value } = await reader.read().catch(() => noResponse(signal));
     if (done) break;
     chunks.push(value);

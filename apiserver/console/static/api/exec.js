@@ -39,7 +39,7 @@ export function exec(path, { onOpen, onOutput }, signal) {
   /** @type {(channel: number, text: string) => void} */
   const send = (channel, text) => {
     const bytes = new TextEncoder().encode(text);
-    for (let at = 0; at < bytes.length && socket.readyState === socket.OPEN; ) {
+    for (let at = 0; at < bytes.length && socket.readyState === socket.OPEN;) {
       const part = bytes.subarray(at, at + MESSAGE_BYTES_MAX);
       socket.send(Uint8Array.of(channel, ...part));
       at += part.length;
