@@ -350,9 +350,10 @@ mod tests {
 
     #[test]
     fn orphans_without_the_rlimit_are_identified_only_by_environment_variables() {
-        let same = "sh -c 'echo $$; exec sleep 1000'";
-        let own = "setsid sh -c 'echo $$; exec sleep 1000'";
-        let cleared = "env -i sh -c 'echo $$; exec sleep 1000'";
+        // A child must not exec after it has printed: its environment reads as empty meanwhile.
+        let same = "sh -c 'echo $$; kill -STOP $$'";
+        let own = "setsid sh -c 'echo $$; kill -STOP $$'";
+        let cleared = "env -i sh -c 'echo $$; kill -STOP $$'";
         for (child, attempt, dies) in [
             (same, "sweep", true),
             (own, "sweep", true),
