@@ -37,6 +37,19 @@ impl SpecChangeFixture {
             self.sim.execute(command).unwrap();
             self.sim.run_until_idle().unwrap();
         }
+        let abilities = [
+            "Images",
+            "Mounts",
+            "Users",
+            "Seccomp",
+            "Attach",
+            "Submissions",
+        ];
+        let patch = json!({ "status": { "abilities": abilities } });
+        for agent in ["n1", "n2"] {
+            let key = ObjectKey::new("", agent);
+            self.sim.server.patch("agents", &key, &patch).unwrap();
+        }
     }
 
     fn patch(&mut self, patch: &Value) {
