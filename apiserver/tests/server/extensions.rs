@@ -157,7 +157,10 @@ async fn an_extension_server_gets_authorised_requests_with_their_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_valid_token_of_the_provider_signs_in() {
-    let ((listener, port), key) = (listen().await, rcgen::KeyPair::generate().unwrap());
+    let ((listener, port), key) = (
+        listen().await,
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let (issuer, point) = (format!("https://localhost:{port}"), key.public_key_raw());
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let keys = json!([{"kty": "unknown"}, {"kty": "EC", "crv": "P-256", "x": x, "y": y}]);
@@ -218,7 +221,7 @@ async fn only_a_valid_token_of_the_provider_signs_in() {
         );
     }
     for forged in [
-        signer(&rcgen::KeyPair::generate().unwrap()),
+        signer(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
         (Algorithm::HS256, EncodingKey::from_secret(point).unwrap()),
     ] {
         assert_eq!(sign_in(&forged, json!({})).await.0, 401);
