@@ -1,7 +1,7 @@
 //! Storage format compatibility: the current release must open `stoa up` data directories written
 //! by earlier releases, with all listed objects intact.
 //!
-//! `formats/N.tsv` has one object per line: kind, namespace, name, uid, and [`fingerprint`].
+//! `migrations/N.tsv` has one object per line: kind, namespace, name, uid, and [`fingerprint`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -115,7 +115,7 @@ fn data_directory_of_008af0e_opens_with_all_objects() {
 /// Opens a stored format, checks every object and file, writes, and reopens it.
 fn check_opens(format: &str, form: ListedForm, contents: &Contents) {
     host::run_isolated(async || {
-        let files = host::repository_root().join("e2e/tests/cluster/formats");
+        let files = host::repository_root().join("e2e/tests/cluster/migrations");
         let list = fs::read_to_string(files.join(format!("{format}.tsv")))?;
         let expected: Fingerprints = list.lines().filter_map(split).collect();
         let root = tempfile::tempdir()?;
