@@ -42,6 +42,8 @@ pub(crate) mod executor;
 
 pub(crate) mod mesos_api;
 
+pub(crate) mod migrations;
+
 pub(crate) mod shutdown;
 
 pub(crate) mod standby;

@@ -37,7 +37,8 @@ mod takeover;
 mod volume;
 
 pub use edge::doctor::DoctorPlan;
-pub use edge::reset::{AgentResetError, ResetVolumes, has_agent_state, reset};
+pub use edge::migrations::AgentMigrationError;
+pub use edge::reset::{AgentResetError, ResetVolumes, detach_copy, has_agent_state, reset};
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
 pub use edge::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
 pub use edge::standby_process::{STANDBY_VERB, standby};
@@ -59,7 +60,6 @@ pub use runtime::edge::kernel::subordinate_ids::SubordinateIds;
 pub use runtime::edge::kernel::{procs, rootless};
 pub use runtime::edge::process::cgroup::delegation::LEAF as CGROUP_LEAF;
 pub use runtime::edge::process::cgroup::is_about_limits;
-pub use runtime::edge::process::recover::detach_copy;
 pub use runtime::edge::process::stop_all;
 pub use runtime::edge::process::supervise::supervise;
 pub use runtime::script;

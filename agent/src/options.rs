@@ -92,7 +92,7 @@ pub struct Options {
 /// Where an agent serves the kubelet's pages, besides its own port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KubeletListen {
-    /// On port 10250, if it has joined with a release that does so, and other hosts can reach it.
+    /// On port 10250, if other hosts can reach it and no `kubelet-port-closed` is in its directory.
     Default,
     /// At this address.
     At(SocketAddr),

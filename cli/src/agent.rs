@@ -80,7 +80,7 @@ pub(crate) struct Args {
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,
     /// Address at which Prometheus and others scrape the kubelet's metrics, or `none` [default:
-    /// 0.0.0.0:10250, unless the agent joined before release 0.5.0]
+    /// 0.0.0.0:10250, unless the data directory has the file kubelet-port-closed]
     #[arg(long, env = "STOA_KUBELET_LISTEN", value_name = "HOST:PORT")]
     kubelet_listen: Option<String>,
     /// Serve Ingresses over HTTP at this address, e.g. 0.0.0.0:80

@@ -25,6 +25,7 @@ mod registry;
 mod image_store;
 mod job;
 pub mod load;
+pub mod migrations;
 mod pull;
 pub mod volume_archive;
 

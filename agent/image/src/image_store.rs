@@ -51,8 +51,6 @@ impl ImageNameRecord {
 pub(crate) struct ImageLookup {
     /// With its registry and its tag or digest.
     pub(crate) name: String,
-    /// As in the task. Release 0.2.0 recorded images under this name.
-    pub(crate) written_name: String,
     /// The uid of a pull Secret, if there is one, and then its `user:password`. Empty text stands for everybody.
     pub(crate) holders: Vec<String>,
 }

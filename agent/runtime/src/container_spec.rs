@@ -206,7 +206,7 @@ pub struct PreparedResources {
     /// Images by container name. A container without an image uses the host's file system.
     #[serde(default)]
     pub images: BTreeMap<String, UnpackedImage>,
-    /// The [`top_layer`] of each `image` volume. Older agents leave it out.
+    /// The [`top_layer`] of each `image` volume.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volume_layers: BTreeMap<String, String>,
     /// The host path of each volume.
@@ -465,9 +465,6 @@ pub struct ProcessRecord {
     pub refused: Option<String>,
     /// The number of restarts.
     pub restarts: u32,
-    /// Whether the supervisor follows directives and writes `history`. Supervisors of Stoa 0.1 never
-    /// set this, and do both only for Pods.
-    pub is_directed: bool,
     /// The container's current and previous instance.
     #[serde(skip_serializing_if = "is_default")]
     pub history: ContainerHistory,

@@ -26,7 +26,7 @@ pub use self::account::find as find_account;
 pub use self::command::port_variables;
 pub use self::expand::expand;
 pub use self::files::SANDBOX;
-pub(crate) use self::namespace_user::command_steps;
+pub use self::namespace_user::command_steps;
 pub use self::pod::forbidden_sysctl;
 pub use self::pod_lifecycle::complete_pod_plan;
 use self::privileges::ContainerPrivileges;

@@ -47,7 +47,9 @@ pub struct RunSpec {
     /// The CPU shares and limits of the run's cgroups.
     #[serde(rename = "ceilings")]
     pub limits: CgroupLimits,
-    /// The arguments that make the supervisor's binary run as the supervisor.
+    /// Unused. A running supervisor outlives its agent, reads the checkpoint again, and may require
+    /// the key.
+    #[serde(default)]
     pub supervisor: Vec<String>,
     /// The run's cgroup directories, created by the agent. They are used to find the run's
     /// processes.
@@ -57,8 +59,7 @@ pub struct RunSpec {
     /// some programs cannot handle large descriptor numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
-    /// The isolation steps from [`Self::plan`]. The list is empty in checkpoints written by release
-    /// 59ace76.
+    /// The isolation steps from [`Self::plan`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<IsolationStep>,
     /// Descriptions of the limits that this host does not enforce.
@@ -82,7 +83,7 @@ pub struct RunSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "pod")]
     pub container_spec: Option<RunContainers>,
-    /// The run's resource requests. `None` in checkpoints written by releases before 224d170.
+    /// The run's resource requests. `None` for a run that will not start, or has lost its checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "asked")]
     pub requests: Option<RunRequests>,
@@ -108,7 +109,7 @@ pub struct RunSpec {
     /// Set if a client is connected to the command's standard streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attach: Option<Attach>,
-    /// Set for a workload's Pod, unless a release up to 0.2.0 wrote the checkpoint.
+    /// Set for a Pod that belonged to a workload when the checkpoint was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PodOrigin>,
 }

@@ -4,14 +4,14 @@
 //! and starts none of them twice.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::process::{cgroup, recover};
 use rustix::process::geteuid;
 
+use super::migrations::{self, AgentMigrationError};
 use super::runner::cgroup_suffix;
 use super::service_network::listeners::remove_saved_ingress;
 use super::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
@@ -44,6 +44,9 @@ pub enum AgentResetError {
     /// The directory cannot be read.
     #[error("cannot open the directory, which only the agent's user may do")]
     Unreadable(#[from] io::Error),
+    /// The directory cannot be brought to this release's version.
+    #[error(transparent)]
+    Migration(AgentMigrationError),
     /// These steps failed.
     #[error("{}. Correct this or reboot, then run the command again", .0.join("; "))]
     Incomplete(Vec<String>),
@@ -81,11 +84,11 @@ pub fn reset(data_dir: &Path, volumes: ResetVolumes) -> Result<(), AgentResetErr
     if owner != geteuid().as_raw() {
         return Err(AgentResetError::OtherUser(owner));
     }
-    let data_dir = match AgentDataDir::open(data_dir) {
-        Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            return Err(AgentResetError::Running);
-        }
-        opened => opened?,
+    let data_dir = match migrations::open(data_dir) {
+        Ok(data_dir) => data_dir,
+        Err(AgentMigrationError::Locked) => return Err(AgentResetError::Running),
+        Err(AgentMigrationError::Io(error)) => return Err(error.into()),
+        Err(error) => return Err(AgentResetError::Migration(error)),
     };
     let root = data_dir.root();
     let stopped =
@@ -104,6 +107,15 @@ pub fn reset(data_dir: &Path, volumes: ResetVolumes) -> Result<(), AgentResetErr
         ResetVolumes::Keep => Ok(()),
         ResetVolumes::Delete => require([("delete the volumes", teardown::delete_all(&data_dir))]),
     }
+}
+
+/// Makes the copy of an agent's directory forget the original's processes, cgroups and networks.
+///
+/// # Errors
+/// The directory has a later version, or cannot be written.
+pub fn detach_copy(data_dir: &Path) -> io::Result<()> {
+    migrations::read_version(data_dir).map_err(io::Error::other)?;
+    recover::detach_copy(data_dir)
 }
 
 /// Fails unless all of these steps have succeeded.

@@ -17,6 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::migrations;
 use super::standby::{self, socket_path};
 
 const SOCKET_NAME: &str = "shutdown.sock";
@@ -38,7 +39,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// gets its grace period, but at most `grace_max`. A running agent stays idle until it is restarted.
 ///
 /// # Errors
-/// The caller is neither root nor the agent's user, or a task does not stop.
+/// The caller is neither root nor the agent's user, the directory has a later version, or a task
+/// does not stop.
 pub fn stop_tasks(data_dir: &Path, grace_max: Duration) -> io::Result<()> {
     let grace_max_ms = u64::try_from(grace_max.as_millis()).unwrap_or(u64::MAX);
     match request(data_dir, grace_max_ms) {
@@ -50,6 +52,7 @@ pub fn stop_tasks(data_dir: &Path, grace_max: Duration) -> io::Result<()> {
         }
         Err(error) => warn!(%error, "the agent does not respond; stopping its tasks without it"),
     }
+    migrations::read_version(data_dir).map_err(io::Error::other)?;
     // The connection also closes if the agent dies.
     let stopped = stop_all::stop_runs(data_dir, grace_max_ms);
     standby::dismiss(data_dir);

@@ -49,6 +49,7 @@ pub(crate) use self::config_client::LazyClient;
 use self::config_client::{ConfigClient, TaskConfigSnapshot};
 use self::csi::CsiVolumes;
 pub(crate) use self::empty_dir::PATH as TOOLS_PATH;
+pub(crate) use self::persistent::migrations::release_kept_space;
 pub(crate) use self::persistent::transfer::{TransferDirection, TransferRequest, TransferStreams};
 pub(crate) use self::persistent::{PersistentOwner, PersistentVolumes, known_volumes};
 use self::provisioner::{MeasuredVolume, VolumeProvisioner};

@@ -123,12 +123,6 @@ impl LifecycleState {
         }
     }
 
-    /// Whether the supervisor is known to follow directives. That of a Task from Stoa 0.1 does not,
-    /// and may die of the signal that announces them.
-    pub(crate) fn is_directed(&self) -> bool {
-        self.own.spec.pod().is_some() || self.processes.values().any(|record| record.is_directed)
-    }
-
     /// Returns the containers that need a new plan, each with the origin of that plan.
     pub(crate) fn wanted_plans(&self, now: ProbeTime) -> BTreeMap<String, PlanOrigin> {
         let may_plan = !self.is_stopping && !self.own.spec.policy().plans_together;
@@ -221,13 +215,7 @@ impl LifecycleState {
 
     /// Takes the supervisor's record of a container. The first record causes no events, since an
     /// earlier agent process may have recorded them.
-    pub(crate) fn observe(&mut self, name: &str, mut record: ProcessRecord, now: ProbeTime) {
-        if !record.is_directed
-            && !self.is_directed()
-            && let Some(directive) = self.directive(name)
-        {
-            record.infer_history(&directive.restart);
-        }
+    pub(crate) fn observe(&mut self, name: &str, record: ProcessRecord, now: ProbeTime) {
         if let Some(before) = self.processes.get(name) {
             self.events.extend(PodEvent::between(name, before, &record));
         }
@@ -264,12 +252,12 @@ impl LifecycleState {
         let verdict = self.prober.on_result(due, result, now);
         self.direct_startup(&due.name, instance);
         match verdict {
-            Some(ProbeVerdict::RestartContainer { grace_ms, .. }) if self.is_directed() => {
+            Some(ProbeVerdict::RestartContainer { grace_ms, .. }) => {
                 self.directive(&due.name)?.unhealthy =
                     Some(UnhealthyInstance { instance, grace_ms });
             }
             Some(ProbeVerdict::StopRun(_)) => self.on_stopping(),
-            Some(ProbeVerdict::RestartContainer { .. }) | None => {}
+            None => {}
         }
         verdict
     }

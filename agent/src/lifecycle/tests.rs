@@ -1,9 +1,10 @@
-//! Tests of the order of plans, of a Task's deadline, and of its status from the records of a
-//! supervisor of Stoa 0.1.
+//! Tests of the order of plans, of a Task's deadline, and of its containers' statuses.
 
 use k8s_openapi::api::core::v1::ContainerState;
 use runtime::StartBlocker;
-use runtime::container_spec::{ContainerRole, ProcessRecord, RunContainer, RunContainers};
+use runtime::container_spec::{
+    ContainerHistory, ContainerRole, ProcessRecord, RunContainer, RunContainers,
+};
 
 use super::state::{LifecycleRecords, LifecycleState};
 use crate::probe::run_prober::ProbeTime;
@@ -70,28 +71,42 @@ fn container_statuses_follow_the_process_record() {
         started_us: Some(9_000_000),
         ..ProcessRecord::default()
     };
-    let ended = |code| ProcessRecord {
-        ended: Some((code, 5_000_000)),
-        started_us: Some(1_000_000),
-        ..ProcessRecord::default()
+    // The supervisor adds each exit to the history.
+    let with_exit = |mut record: ProcessRecord| {
+        record.history.exit = record.last_exit();
+        record
+    };
+    let ended = |code| {
+        with_exit(ProcessRecord {
+            ended: Some((code, 5_000_000)),
+            started_us: Some(1_000_000),
+            ..ProcessRecord::default()
+        })
+    };
+    let waits = |code| {
+        let mut record = ended(code);
+        record.history.backoff_ms = Some(0);
+        record
     };
     let again = ProcessRecord {
-        ended: Some((1, 5_000_000)),
         restarts: 1,
+        history: ContainerHistory {
+            previous: Some(Box::new(ended(1).history)),
+            ..ContainerHistory::default()
+        },
         ..running.clone()
     };
-    let hungry = ProcessRecord {
+    let hungry = with_exit(ProcessRecord {
         out_of_memory: true,
         ..ended(137)
-    };
-    let refused = ProcessRecord {
+    });
+    let refused = with_exit(ProcessRecord {
         refused: Some("no such program".to_owned()),
         ..ProcessRecord::default()
-    };
+    });
     let main = container(ContainerRole::Main, None);
     let init = container(ContainerRole::Init, None);
     let sidecar = container(ContainerRole::Sidecar, Some("Always"));
-    let stubborn = container(ContainerRole::Main, Some("OnFailure"));
     for (container, record, is_over, expected) in [
         (&main, fresh, false, "ContainerCreating, -"),
         (&main, running.clone(), false, "running, -, ready"),
@@ -102,10 +117,9 @@ fn container_statuses_follow_the_process_record() {
         (&main, hungry, true, "OOMKilled 137, -"),
         (&main, refused, false, "StartError 128, -"),
         (&init, ended(0), false, "Completed 0, -, ready"),
-        (&sidecar, ended(0), false, "CrashLoopBackOff, Completed 0"),
-        (&sidecar, ended(0), true, "Completed 0, -"),
-        (&stubborn, ended(1), false, "CrashLoopBackOff, Error 1"),
-        (&stubborn, ended(0), false, "Completed 0, -"),
+        (&sidecar, waits(0), false, "CrashLoopBackOff, Completed 0"),
+        (&sidecar, waits(0), true, "Completed 0, -"),
+        (&main, waits(1), false, "CrashLoopBackOff, Error 1"),
     ] {
         let found = summarize(container, record.clone(), is_over);
         assert_eq!(found, expected, "{record:?}");

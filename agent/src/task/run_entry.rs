@@ -200,6 +200,7 @@ impl RunEntry {
             // The checkpoint was lost in a power failure. A report only needs the task's name.
             self.spec = RunSpec::empty(&observed.task);
         }
+        // A workload can adopt a Pod that runs already.
         if self.spec.origin.is_none() {
             self.spec.origin = PodOrigin::of(&observed.task);
         }

@@ -4,7 +4,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use manifests::condition::{self, Condition};
-use manifests::kinds::{VolumeObject, VolumePhase, VolumeSpec, VolumeStatus};
+use manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
 use manifests::resources::Milli;
 use manifests::restore::{ClaimRecord, KnownVolume};
 use manifests::storage::FILLING_UP;
@@ -30,30 +30,20 @@ pub struct PersistentRecord {
     pub bytes: u64,
     /// What holds the data.
     pub backing: PersistentBacking,
-    /// The Volume with its claim, for a restore. Releases up to 0.2.0 did not write it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub object: Option<Box<VolumeObject>>,
+    /// The Volume with its claim, for a restore.
+    pub object: Box<VolumeObject>,
 }
 
 impl PersistentRecord {
     /// Returns the entry of the inventory. `uid` is the name of the volume's directory.
     #[must_use]
-    pub fn into_known(self, uid: &str) -> Option<KnownVolume> {
-        let mut object = match self.object {
-            Some(object) => *object,
-            None => {
-                let (namespace, name) = self.volume.split_once('/')?;
-                let mut object = VolumeObject::new(name, VolumeSpec::default());
-                object.metadata.namespace = Some(namespace.to_owned());
-                mesos::names::DEFAULT_POOL.clone_into(&mut object.spec.pool);
-                object
-            }
-        };
+    pub fn into_known(self, uid: &str) -> KnownVolume {
+        let mut object = *self.object;
         object.metadata.uid = Some(uid.to_owned());
-        Some(KnownVolume {
+        KnownVolume {
             object,
             bytes: self.bytes,
-        })
+        }
     }
 }
 
@@ -330,7 +320,7 @@ mod tests {
             volume: "default/v".to_owned(),
             bytes,
             backing: PersistentBacking::Directory { reason },
-            object: None,
+            object: Box::new(VolumeObject::new("v", Default::default())),
         })
     }
 

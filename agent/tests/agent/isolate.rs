@@ -12,8 +12,9 @@ use k8s_openapi::api::core::v1::{Capabilities, Container, VolumeMount};
 use runtime::container_spec::{
     ImageConfig, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
+use runtime::edge::files::run::RunDir;
 use runtime::isolate::plans;
-use runtime::{ExitCause, HostFeatures, RunExit, RunSpec};
+use runtime::{ExitCause, HostFeatures, RunSpec};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;
@@ -177,11 +178,12 @@ impl IsolatedRun {
         };
         let plans: Vec<ProcessPlan> = plans(&spec, &self.prepared, &FEATURES).unwrap();
         let run = agent.join("run");
-        fs::write(run.join("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
-        fs::write(run.join("plans.json"), serde_json::to_vec(&plans).unwrap()).unwrap();
+        let records = RunDir::new(run.clone());
+        records.create(&spec).unwrap();
+        records.write_plans(&plans).unwrap();
         let supervisor = Command::new(SUPERVISOR).arg("--dir").arg(&run).status();
         assert!(supervisor.unwrap().success());
-        let end: RunExit = serde_json::from_slice(&fs::read(run.join("exit")).unwrap()).unwrap();
+        let end = records.exit().unwrap().unwrap();
         let read = |name: &str| fs::read_to_string(spec.sandbox.join(name)).unwrap();
         let exited = ExitCause::Exited {
             code: 0,

@@ -40,8 +40,6 @@ mod shutdown;
 mod supervisor;
 mod task_lifecycle;
 mod test_host;
-mod upgrade;
-mod upgrade_containers;
 mod wait;
 
 use std::process::ExitCode;
@@ -212,19 +210,6 @@ fn trials() -> Vec<Trial> {
             attach_ends_with_its_input_and_leaves_stdin_open
             attach_reaches_the_terminal_and_ends_with_its_container
         }
-        upgrade_containers {
-            the_agent_itself_stops_the_unhealthy_container_of_an_old_task
-            the_supervisor_of_an_old_pod_gets_directives
-            a_running_command_of_0_4_is_stopped_and_reported_with_its_log
-        }
-        upgrade {
-            a_checkpoint_of_the_first_release_is_launched
-            a_pipe_as_output_does_not_block_the_launch
-            a_run_of_the_first_release_is_adopted
-            a_kill_started_by_the_first_release_resumes
-            exits_that_the_first_release_did_not_report_are_reported
-            a_run_that_the_first_release_has_reported_does_not_start_again
-        }
     };
     let allowed = isolate::can_isolate();
     let containers = allowed.clone().and_then(|()| cgroups::can_limit_memory());
@@ -234,6 +219,7 @@ fn trials() -> Vec<Trial> {
             a_pod_that_fills_a_memory_volume_is_evicted_and_its_neighbour_stays
             adopted_runs_count_and_the_limit_follows_their_eviction
             process_ids_are_limited_for_each_agent
+            a_namespace_leaves_process_ids_for_another
         }
         image_runtime {
             a_program_is_pid_1_on_request_or_if_it_is_an_init_system

@@ -9,6 +9,7 @@ use runtime::container_spec::{
     ContainerRole, HookAction, LifecycleHooks, PidNamespace, ProcessPlan, ProcessRecord,
     ProcessRestartPolicy,
 };
+use runtime::edge::files::run::RunDir;
 use runtime::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
 use tempfile::TempDir;
 
@@ -52,15 +53,13 @@ impl MultiProcessRun {
         };
         let plans: Vec<ProcessPlan> = plans.into_iter().map(place).collect();
         fs::create_dir(run.sandbox()).unwrap();
-        fs::create_dir(run.record_path("")).unwrap();
-        fs::write(
-            run.record_path("spec.json"),
-            serde_json::to_vec(&spec).unwrap(),
-        )
-        .unwrap();
-        let plans = serde_json::to_vec(&plans).unwrap();
-        fs::write(run.record_path("plans.json"), plans).unwrap();
+        run.records().create(&spec).unwrap();
+        run.records().write_plans(&plans).unwrap();
         run
+    }
+
+    fn records(&self) -> RunDir {
+        RunDir::new(self.root.path().join("run"))
     }
 
     fn sandbox(&self) -> PathBuf {
@@ -87,13 +86,12 @@ impl MultiProcessRun {
     }
 
     fn read_exit(&self) -> RunExit {
-        serde_json::from_slice(&fs::read(self.record_path("exit")).unwrap()).unwrap()
+        self.records().exit().unwrap().unwrap()
     }
 
     /// Returns a process's record, once it has been written.
     fn read_record(&self, name: &str) -> Option<ProcessRecord> {
-        let record = self.record_path("members").join(format!("{name}.json"));
-        serde_json::from_slice(&fs::read(record).ok()?).ok()
+        self.records().process_record(name).unwrap()
     }
 
     fn file(&self, name: &str) -> String {

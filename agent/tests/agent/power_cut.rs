@@ -53,7 +53,7 @@ pub(crate) fn a_pod_returns_whatever_is_left_of_its_records() {
     start_server(&host, "Always");
     let (dir, run) = (host.run_dir("p", 0), format!("{}.0", host.cluster.uid("p")));
     let volume = host.data.path().join("volumes").join(run).join("facts");
-    // The first removal leaves a run without a `record` file, like one of an earlier release.
+    // The first removal leaves a run without a `record` file.
     let faults = faults[1..].iter().chain(&faults);
     for (&fault, keeps_spec) in faults.flat_map(|f| [(f, false), (f, true)]) {
         power_off(&mut host);

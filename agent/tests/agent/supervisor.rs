@@ -8,6 +8,7 @@ use std::process::{Command, ExitStatus};
 
 use runtime::edge::files::run::RunDir;
 use runtime::edge::process::follow;
+use runtime::isolate::command_steps;
 use runtime::{DowntimeCause, ExitCause, IsolationStep, RunExit, RunSpec, Started, StopReason};
 use tempfile::TempDir;
 
@@ -34,13 +35,21 @@ impl SupervisorTestRun {
         };
         change(&mut spec);
         fs::create_dir(root.path().join("sandbox")).unwrap();
-        fs::create_dir(root.path().join("run")).unwrap();
-        fs::write(
-            root.path().join("run/spec.json"),
-            serde_json::to_vec(&spec).unwrap(),
-        )
-        .unwrap();
-        Self { root }
+        if spec.steps.is_empty() {
+            spec.steps = command_steps(&spec, &agent::host_features()).unwrap();
+        }
+        let run = Self { root };
+        run.records().create(&spec).unwrap();
+        run
+    }
+
+    fn records(&self) -> RunDir {
+        RunDir::new(self.root.path().join("run"))
+    }
+
+    fn started(&self) -> Result<Started, String> {
+        let started = self.records().started().unwrap();
+        started.ok_or_else(|| "the command has not started".to_owned())
     }
 
     fn supervise(&self) -> ExitStatus {
@@ -54,7 +63,7 @@ impl SupervisorTestRun {
     }
 
     fn exit(&self) -> RunExit {
-        read(&self.root.path().join("run/exit")).unwrap()
+        self.records().exit().unwrap().unwrap()
     }
 
     fn output(&self, name: &str) -> String {
@@ -102,11 +111,7 @@ pub(crate) fn exit_causes_are_distinguished() {
         assert_eq!(end.cause, cause, "{command:?}");
         let launched = !matches!(end.cause, ExitCause::NotLaunched { .. });
         assert_eq!(end.started_us.is_some(), launched, "{command:?}");
-        assert_eq!(
-            run.root.path().join("run/pid").exists(),
-            launched,
-            "{command:?}"
-        );
+        assert_eq!(run.started().is_ok(), launched, "{command:?}");
     }
 }
 
@@ -287,7 +292,7 @@ pub(crate) fn a_command_has_its_sandbox_outputs_session_and_nothing_else() {
     let run = SupervisorTestRun::from_command(&["sh", "-c", script]);
     run.supervise();
     assert_eq!(run.output("stderr"), "err\n");
-    let started: Started = read(&run.root.path().join("run/pid")).unwrap();
+    let started = run.started().unwrap();
     let stdout = run.output("stdout");
     let lines: Vec<&str> = stdout.lines().collect();
     let pid = started.pid;
@@ -371,7 +376,7 @@ pub(crate) fn nothing_outlives_the_command() {
 pub(crate) fn a_command_dies_with_its_supervisor() {
     let run = SupervisorTestRun::from_command(&["sleep", "1000"]);
     let mut supervisor = run.command().spawn().unwrap();
-    let started: Started = until(|| read(&run.root.path().join("run/pid")));
+    let started = until(|| run.started());
     supervisor.kill().unwrap();
     supervisor.wait().unwrap();
     until(|| {
@@ -381,7 +386,7 @@ pub(crate) fn a_command_dies_with_its_supervisor() {
             Ok(())
         }
     });
-    assert!(!run.root.path().join("run/exit").exists());
+    assert!(!run.records().has_exit().unwrap());
     assert_eq!(
         run.supervise().code(),
         Some(75),
@@ -410,7 +415,7 @@ pub(crate) fn without_cgroups_a_daemon_dies_with_its_own_lost_run() {
 
     for (run, daemon) in [spawned, forked] {
         assert!(is_alive(daemon), "another run's end has killed it");
-        let dir = RunDir::new(run.root.path().join("run"));
+        let dir = run.records();
         follow::resolve_exit(&dir, DowntimeCause::Crashed).unwrap();
         until_true("the daemon's exit", || !is_alive(daemon));
     }
@@ -441,7 +446,7 @@ pub(crate) fn without_cgroups_a_daemon_of_exec_dies_with_its_run() {
         },
     );
     let mut supervisor = run.command().spawn().unwrap();
-    let dir = RunDir::new(run.root.path().join("run"));
+    let dir = run.records();
     until_true("the start", || matches!(dir.started(), Ok(Some(_))));
     let script = "setsid env -i /bin/sh -c 'echo $$ > daemon; exec /bin/sleep 1000' &";
     let mut exec = Command::new(SUPERVISOR);
@@ -459,7 +464,7 @@ pub(crate) fn without_cgroups_a_daemon_of_exec_dies_with_its_run() {
 pub(crate) fn supervisors_are_small() {
     let run = SupervisorTestRun::from_command(&["sleep", "1000"]);
     let mut supervisor = run.command().spawn().unwrap();
-    let started: Started = until(|| read(&run.root.path().join("run/pid")));
+    let started = until(|| run.started());
     let smaps = fs::read_to_string(format!("/proc/{}/smaps_rollup", supervisor.id())).unwrap();
     let own = smaps
         .lines()

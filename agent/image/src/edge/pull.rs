@@ -79,7 +79,6 @@ impl ImageManager {
         let anonymous = PullContext {
             lookup: ImageLookup {
                 name: full_name,
-                written_name: request.name.clone(),
                 holders: vec![String::new()],
             },
             request,

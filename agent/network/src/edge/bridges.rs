@@ -1,6 +1,6 @@
 //! Connects runs to one of the agent's two bridges: that of its block of the cluster network, or the
-//! host-local one. The host-local bridge serves `--task-subnet`, and the runs that a release without
-//! a cluster network has started.
+//! host-local one. The host-local bridge serves `--task-subnet`, and agents that cannot join the
+//! cluster network.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -54,7 +54,7 @@ fn run(links: &mut PeerLinks, peers: &str, rounds: u32) -> &'static str {
 }
 
 #[test]
-fn the_sample_is_small_and_mutual_and_omits_old_and_unreachable_agents() {
+fn the_sample_is_small_and_mutual_and_omits_agents_that_cannot_respond() {
     let mut all: Vec<_> = (0..4_000).map(claim).collect();
     all[1].state = None;
     all[2].state = Some(PodBlockState::Unreachable);

@@ -137,7 +137,6 @@ pub struct ContainerHistory {
     /// The origin of the plan from which the current instance started, or to which it was resized.
     pub origin: PlanOrigin,
     /// For a Pod: the [`super::top_layer`] of the image from which the current instance started.
-    /// Older supervisors leave it out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub top_layer: Option<String>,
     /// How the current instance ended.
@@ -269,7 +268,7 @@ impl ProcessRecord {
 
     /// Returns the last exit, without a termination message. A failed start counts as an exit.
     #[must_use]
-    pub(crate) fn last_exit(&self) -> Option<InstanceExit> {
+    pub fn last_exit(&self) -> Option<InstanceExit> {
         let refusal = self
             .refused
             .as_ref()
@@ -288,21 +287,6 @@ impl ProcessRecord {
             finished_us,
         })
     }
-
-    /// Adds the history that a Task's supervisor of Stoa 0.1 does not write. The length of a backoff
-    /// is unknown.
-    pub fn infer_history(&mut self, restart: &RestartRules) {
-        let Some(exit) = self.last_exit() else { return };
-        let ended = ContainerHistory {
-            backoff_ms: restart.after_exit(exit.code).map(|_| 0),
-            exit: Some(exit),
-            ..ContainerHistory::default()
-        };
-        match self.running {
-            Some(_) => self.history.previous = Some(Box::new(ended)),
-            None => self.history = ended,
-        }
-    }
 }
 
 impl InstanceExit {
@@ -311,7 +295,7 @@ impl InstanceExit {
 
     /// Records that a shutdown has stopped the instance. A script may exit with 0 although one of
     /// its steps was killed, so an exit that would complete the container becomes a failure.
-    pub(crate) fn interrupt(&mut self, restart: &RestartRules) {
+    pub fn interrupt(&mut self, restart: &RestartRules) {
         /// The exit code for SIGTERM.
         const TERMINATED: i32 = 143;
         if self.cause == InstanceExitCause::Exited && restart.after_exit(self.code).is_some() {
@@ -369,7 +353,7 @@ impl RestartRules {
 
     /// Returns what restarts after an exit with this code.
     #[must_use]
-    pub(crate) fn after_exit(&self, code: i32) -> Option<RestartScope> {
+    pub fn after_exit(&self, code: i32) -> Option<RestartScope> {
         let mut rules = self.rules.iter();
         let matched = rules.find(|rule| rule.codes.contains(&code) == rule.is_in);
         let by_policy = match self.policy {

@@ -98,19 +98,6 @@ pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Preallocates the temporary file that [`write_atomic`] or a record write will use for `path`, so
-/// that the write succeeds on a full disk.
-///
-/// A single reserve file for all records would not work, because tasks could take the space as soon
-/// as it is freed.
-fn preallocate(path: &Path) -> io::Result<()> {
-    /// One block on most file systems, which is enough for most records.
-    const RESERVED_BYTES: usize = 4_096;
-    let mut temp_path = path.as_os_str().to_owned();
-    temp_path.push(".draft");
-    write_private(Path::new(&temp_path), &[b' '; RESERVED_BYTES]).map(|_file| ())
-}
-
 /// Opens a file in a sandbox, and fails unless it is a regular file.
 ///
 /// The run's processes can replace the file, and they may have a different user or mount namespace

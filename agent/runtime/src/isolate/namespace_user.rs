@@ -13,7 +13,7 @@ use crate::spec::{NamespaceUser, RunSpec};
 ///
 /// # Errors
 /// The host does not support one of the steps.
-pub(crate) fn command_steps(
+pub fn command_steps(
     spec: &RunSpec,
     features: &HostFeatures,
 ) -> Result<Vec<IsolationStep>, String> {

@@ -1,19 +1,16 @@
 //! The port on which monitoring systems expect a kubelet. It serves only the pages of `kubelet_access.rs`.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 
 use tokio::net::TcpListener;
 use tracing::warn;
 
-use crate::edge::sync::identity::joined_name;
 use crate::options::{KubeletListen, Options};
 
 const DEFAULT_PORT: u16 = 10_250;
 
-/// The file that shows that the agent has joined with a release that opens the port.
-const MARKER: &str = "opens-kubelet-port";
+/// With this file in its data directory, the agent opens the port only at a configured address.
+pub(crate) const CLOSED_MARKER: &str = "kubelet-port-closed";
 
 /// What the agent reports about the port.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +19,7 @@ pub(crate) struct KubeletPortStatus {
     pub(crate) problem: Option<String>,
 }
 
-/// Opens the port. `advertised` is the agent's `host:port`. Call it before the agent joins.
+/// Opens the port. `advertised` is the agent's `host:port`.
 pub(crate) async fn open(
     options: &Options,
     advertised: &str,
@@ -39,20 +36,17 @@ pub(crate) async fn open(
     let address = match options.kubelet_listen {
         KubeletListen::Never => return closed(None),
         KubeletListen::At(address) => address,
-        KubeletListen::Default => {
-            let has_joined_with_port = ensure_marker(&options.data_dir);
-            match default_address(options, advertised) {
-                None => return closed(None),
-                Some(address) if has_joined_with_port => address,
-                // An upgrade must not expose a host further.
-                Some(address) => {
-                    return closed(Some(format!(
-                        "the agent joined before Stoa opened port {DEFAULT_PORT}; add `kubelet-listen: \
-                         {address}` to its configuration, and restart it"
-                    )));
-                }
+        KubeletListen::Default => match default_address(options, advertised) {
+            None => return closed(None),
+            Some(address) if options.data_dir.join(CLOSED_MARKER).exists() => {
+                return closed(Some(format!(
+                    "the file {CLOSED_MARKER} in the agent's data directory keeps port \
+                     {DEFAULT_PORT} closed; add `kubelet-listen: {address}` to its configuration, \
+                     and restart it"
+                )));
             }
-        }
+            Some(address) => address,
+        },
     };
 
     match TcpListener::bind(address).await {
@@ -75,17 +69,6 @@ pub(crate) async fn open(
             closed(Some(problem))
         }
     }
-}
-
-/// Writes the marker for an agent that has yet to join. Returns true if it exists.
-fn ensure_marker(data_dir: &Path) -> bool {
-    let marker = data_dir.join(MARKER);
-    if joined_name(data_dir).is_none()
-        && let Err(error) = fs::write(&marker, "")
-    {
-        warn!(%error, "cannot write {}", marker.display());
-    }
-    marker.exists()
 }
 
 /// Returns `None` for an agent that no other host could scrape, that does not own its host, or whose API
@@ -124,6 +107,20 @@ mod tests {
             let found = default_address(&options, advertised).map(|address| address.to_string());
             assert_eq!(found.as_deref(), expected, "{listen}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_marker_keeps_the_default_port_closed() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(CLOSED_MARKER), "").unwrap();
+        let options = Options {
+            data_dir: dir.path().to_owned(),
+            kubelet_listen: KubeletListen::Default,
+            ..Options::default()
+        };
+        let (listener, status) = open(&options, "m4:5051").await;
+        assert!(listener.is_none());
+        assert!(status.problem.unwrap().contains("kubelet-listen"));
     }
 
     #[tokio::test]

@@ -1,5 +1,7 @@
 //! Tests of a worker whose supervisor's records the test writes.
 
+use std::io::Read;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use runtime::container_spec::{ProcessRecord, RunContainers};
@@ -21,7 +23,25 @@ struct ProbeFixture {
     data_dir: Arc<AgentDataDir>,
     id: RunId,
     inbox: mpsc::Receiver<Event>,
+    _supervisor: Child,
     _root: tempfile::TempDir,
+}
+
+/// Starts a process that ignores the worker's notifications, and exits when it is dropped.
+fn start_supervisor() -> (Child, RunClaim) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "trap '' USR1; echo; read -r line"]);
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = shell.spawn().unwrap();
+    child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    let pid = i32::try_from(child.id()).unwrap();
+    let claim = RunClaim {
+        pid,
+        ticks: procs::stat(pid).unwrap().start_ticks,
+        forbids: false,
+        is_released: false,
+    };
+    (child, claim)
 }
 
 impl ProbeFixture {
@@ -39,7 +59,7 @@ impl ProbeFixture {
         data_dir.run(&id).write_plans(&[]).unwrap();
         data_dir.run(&id).ensure_process_dir().unwrap();
         let (events, inbox) = mpsc::channel(64);
-        let claim = RunClaim::for_current_process(false).unwrap();
+        let (supervisor, claim) = start_supervisor();
         data_dir.run(&id).claim(&claim).unwrap();
         let prober = Arc::new(Prober::new(data_dir.clone(), &[], events.clone()));
         let preparer =
@@ -50,6 +70,7 @@ impl ProbeFixture {
             data_dir,
             id,
             inbox,
+            _supervisor: supervisor,
             _root: root,
         };
         (stage, workers)

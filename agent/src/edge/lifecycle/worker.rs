@@ -206,8 +206,8 @@ impl LifecycleWorker {
         self.jobs.reconcile(&mut self.state);
         let stored = self.store().await.and_then(|()| self.notify());
         let unhealthy = std::mem::take(&mut self.unhealthy);
-        // A supervisor of Stoa 0.1 reads no directives, and a full disk takes none.
-        if stored.is_err() || !self.state.is_directed() {
+        // A full disk takes no directives.
+        if stored.is_err() {
             for (failed, grace_ms) in unhealthy {
                 self.jobs.stop_undirected(&failed, grace_ms);
             }
@@ -244,7 +244,7 @@ impl LifecycleWorker {
     }
 
     fn notify(&mut self) -> io::Result<()> {
-        if self.must_notify && self.state.is_directed() {
+        if self.must_notify {
             follow::notify_supervisor(&self.dir)?;
         }
         self.must_notify = false;

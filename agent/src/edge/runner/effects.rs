@@ -13,7 +13,7 @@ use runtime::edge::kernel::{clock, host};
 use runtime::edge::process::cgroup::Cgroups;
 use runtime::edge::process::cgroup::executor::resize_before_start;
 use runtime::edge::process::fork_server::ForkServer;
-use runtime::edge::process::{downtime, follow, freezer, kill, prepare};
+use runtime::edge::process::{downtime, follow, kill, prepare};
 use runtime::{
     DowntimeCause, ExitCause, Kill, MissingAccount, RunExit, RunId, RunSpec, StartBlocker,
 };
@@ -139,11 +139,9 @@ impl EffectRunner {
         });
     }
 
-    /// Prepares for a clean shutdown: cancels fetches, thaws paused runs and writes the shutdown
-    /// marker.
+    /// Prepares for a clean shutdown: cancels fetches and writes the shutdown marker.
     pub(super) fn shut_down(&self) {
         self.preparer.fetcher.stop_all();
-        freezer::resume_all(&self.data_dir);
         downtime::record_shutdown(self.data_dir.root());
     }
 
@@ -156,9 +154,6 @@ impl EffectRunner {
     }
 
     async fn checkpoint(&self, id: RunId, mut spec: RunSpec) {
-        // Store the supervisor's arguments in case of a downgrade. Supervisors of Stoa releases
-        // before d7390e7 need them to start their launch stage.
-        spec.supervisor = self.supervisor.iter().skip(1).cloned().collect();
         spec.open_files = host::raise_nofile_limit();
         // A Mesos executor manages the devices of its tasks.
         if !spec
@@ -245,8 +240,7 @@ impl EffectRunner {
             if spec.cgroups.iter().any(|group| !group.exists()) {
                 // The cgroups are missing because the host rebooted between the checkpoint and the
                 // start. Create them again.
-                let name = spec.cgroups[0].file_name().unwrap_or_default();
-                cgroups.prepare(&name.to_string_lossy(), &spec.limits);
+                cgroups.recreate(&spec.cgroups, &spec.limits);
             }
             resize_before_start(data_dir, &run, &spec);
             if skip_fork_server {

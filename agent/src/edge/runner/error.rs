@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use client::JoinError;
 
+use crate::edge::migrations::AgentMigrationError;
+
 /// An error that prevents an agent from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentStartError {
@@ -19,6 +21,14 @@ pub enum AgentStartError {
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
+    },
+    /// The data directory cannot be brought to this release's version.
+    #[error("cannot use the data directory {}", path.display())]
+    Migration {
+        /// The data directory.
+        path: PathBuf,
+        /// Why not.
+        source: AgentMigrationError,
     },
     /// Another agent has locked the data directory.
     #[error("another agent is running with the data directory {}", path.display())]

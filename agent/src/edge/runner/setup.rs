@@ -25,6 +25,7 @@ use super::{AgentRunError, AgentStartError, Service};
 use crate::edge::disk_monitor::disk_offer;
 use crate::edge::event_writer::PodEventWriter;
 use crate::edge::http::metrics::{self, AgentMetricsState};
+use crate::edge::migrations::{self, AgentMigrationError};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
 use crate::edge::pressure::{PressureMonitor, RunEvictor};
 use crate::edge::service_network::StartingSockets;
@@ -220,20 +221,20 @@ impl Service {
     }
 }
 
-/// Locks the data directory, and reads what the previous agent process has recorded about itself.
+/// Locks and migrates the data directory, and reads what the previous agent process has recorded about itself.
 pub(super) fn open_data_dir(path: &Path) -> Result<(AgentDataDir, AgentInstance), AgentStartError> {
-    let opened = AgentDataDir::open(path).and_then(|data_dir| {
-        let instance = AgentInstance::open(data_dir.root())?;
-        Ok((data_dir, instance))
-    });
-    opened.map_err(|source| {
-        let path = path.to_owned();
-        if source.kind() == io::ErrorKind::WouldBlock {
-            AgentStartError::Locked { path }
-        } else {
-            AgentStartError::DataDir { path, source }
+    let path = path.to_owned();
+    let data_dir = match migrations::open(&path) {
+        Ok(data_dir) => data_dir,
+        Err(AgentMigrationError::Locked) => return Err(AgentStartError::Locked { path }),
+        Err(AgentMigrationError::Io(source)) => {
+            return Err(AgentStartError::DataDir { path, source });
         }
-    })
+        Err(source) => return Err(AgentStartError::Migration { path, source }),
+    };
+    let instance = AgentInstance::open(data_dir.root())
+        .map_err(|source| AgentStartError::DataDir { path, source })?;
+    Ok((data_dir, instance))
 }
 
 /// Returns the end of the name of an agent's cgroups. It is a hash of the data directory's path,

@@ -14,6 +14,7 @@ mod export;
 mod filesystem;
 mod health;
 mod import;
+pub(super) mod migrations;
 mod reconcile;
 mod reserved;
 mod snapshot;
@@ -327,8 +328,10 @@ pub(crate) fn known_volumes(data_dir: &AgentDataDir) -> io::Result<Vec<KnownVolu
     let complete = directories(data_dir)?
         .into_iter()
         .filter(|path| path.extension().is_none());
-    let known = complete
-        .filter_map(|path| directory::read_record(&path)?.into_known(path.file_name()?.to_str()?));
+    let known = complete.filter_map(|path| {
+        let record = directory::read_record(&path)?;
+        Some(record.into_known(path.file_name()?.to_str()?))
+    });
     Ok(known.collect())
 }
 

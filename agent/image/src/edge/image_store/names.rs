@@ -21,8 +21,7 @@ impl ImageStore {
             .iter()
             .enumerate()
             .find_map(|(index, holder)| {
-                let mut names = [&lookup.name, &lookup.written_name].into_iter();
-                let record = names.find_map(|name| self.record(&key(name, holder)))?;
+                let record = self.record(&key(&lookup.name, holder))?;
                 // The right credentials give access to their Secret. A Secret's new credentials may be wrong.
                 Some((record, &lookup.holders[..=index]))
             })
@@ -34,10 +33,9 @@ impl ImageStore {
         lookup: &ImageLookup,
         run: &RunId,
     ) -> io::Result<Option<UnpackedImage>> {
-        let Some((mut record, holders)) = self.find(lookup) else {
+        let Some((record, holders)) = self.find(lookup) else {
             return Ok(None);
         };
-        record.name.clone_from(&lookup.name);
         let _repeated_at_next_use = self.add_names(&record, holders);
         self.acquire(&record, run)
     }

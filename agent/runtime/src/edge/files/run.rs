@@ -44,8 +44,8 @@ use self::names::{
 use super::{remove_if_present, replace_json, sync_dir};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::edge::files::unless_corrupt;
-use crate::edge::kernel::{clock, procs};
-use crate::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
+use crate::edge::kernel::procs;
+use crate::{ExitCause, Kill, RunExit, RunSpec, Started};
 
 /// The entries of a run's directory that change when the run starts, gets a kill record or is released.
 pub const RUN_STATE_FILES: &[&str] = &[record_file::FILE_NAME, PID, KILL];
@@ -95,7 +95,7 @@ pub(crate) struct FreezeRecord {
     /// The original cgroup, if the processes were moved in order to freeze them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<PathBuf>,
-    /// The PID and start time of the agent that froze the run. Older agents do not record them.
+    /// The PID and start time of the agent that froze the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) agent: Option<(i32, u64)>,
 }
@@ -321,9 +321,9 @@ impl RunDir {
         self.sync(KILL)
     }
 
-    /// Reads the kill in progress, in any format that it has had.
+    /// Reads the kill in progress.
     pub fn kill_record(&self) -> io::Result<Option<Kill>> {
-        Ok(self.read::<KillRecord>(KILL)?.map(KillRecord::into_kill))
+        self.read(KILL)
     }
 
     /// Records that the servers have the final status. The run of a deleted task may be gone by now.
@@ -403,31 +403,6 @@ fn process_record_path(process: &str) -> io::Result<String> {
         return Err(io::Error::new(ErrorKind::InvalidInput, message));
     }
     Ok(format!("{PROCESS_DIR}/{process}.json"))
-}
-
-/// Every format that the `killing` record has had.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum KillRecord {
-    Kill(Kill),
-    /// The format of release 59ace76: the SIGKILL deadline in Unix milliseconds.
-    At(i64),
-}
-
-impl KillRecord {
-    fn into_kill(self) -> Kill {
-        match self {
-            Self::Kill(kill) => kill,
-            Self::At(at_ms) => {
-                let rest_ms = at_ms.saturating_sub(clock::now_us() / 1_000);
-                let rest_ms = u64::try_from(rest_ms).unwrap_or(0);
-                Kill {
-                    deadline_ms: clock::now_ms().saturating_add(rest_ms),
-                    stop: StopReason::Requested,
-                }
-            }
-        }
-    }
 }
 
 #[cfg(test)]

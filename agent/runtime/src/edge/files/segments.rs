@@ -114,8 +114,7 @@ impl LogSegments {
             found.extend(number);
         }
         found.sort_unstable();
-        // A segment that was just started has no time index yet. Runs started by Stoa release
-        // 59ace76 have no time indexes at all.
+        // A segment that was just started has no time index yet.
         match found.last() {
             Some(&last) if self.rotated(last).exists() => found.push(last + 1),
             Some(_) => {}

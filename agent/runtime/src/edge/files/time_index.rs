@@ -2,8 +2,8 @@
 //! stderr relative to each other. The log itself stays exactly as the command wrote it.
 //!
 //! An index file consists of 12-byte entries: 32 bits of Unix seconds, 44 bits of segment offset,
-//! and 20 bits of microseconds, which earlier releases left zero. An entry gives the time of all
-//! bytes up to the next entry, each of which counts as a nanosecond later than the one before.
+//! and 20 bits of microseconds. An entry gives the time of all bytes up to the next entry, each of
+//! which counts as a nanosecond later than the one before.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -168,7 +168,7 @@ pub fn position_since(segments: &LogSegments, from_us: i64) -> io::Result<LogPos
 }
 
 /// Returns a segment's mtime, in whole seconds. It is the time of all output in a segment without a
-/// time index, which belongs to a run that the first Stoa release started.
+/// time index, which a full disk or a power cut can leave.
 pub fn modified_us(segment: &File) -> io::Result<i64> {
     Ok(segment.metadata()?.mtime().saturating_mul(1_000_000))
 }
@@ -207,12 +207,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_index_of_an_earlier_release_is_read_and_continued() {
+    fn an_index_with_a_torn_entry_is_read_and_continued() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("times");
-        let old = |second: u32, at: u64| [&second.to_le_bytes()[..], &at.to_le_bytes()].concat();
+        let entry = |second: u32, at: u64| [&second.to_le_bytes()[..], &at.to_le_bytes()].concat();
         let torn = vec![7; 5];
-        fs::write(&path, [old(1, 0), old(2, 10), torn].concat()).unwrap();
+        fs::write(&path, [entry(1, 0), entry(2, 10), torn].concat()).unwrap();
         LogTimeIndex::open(&path).unwrap().record(3_999_999, 20);
         let all = [(1_000_000, 0), (2_000_000, 10), (3_999_999, 20)]
             .map(|(time_us, offset)| LogTimeEntry { time_us, offset });

@@ -21,7 +21,7 @@ const INIT_START_TIME: &str = "first";
 const CLEAN_SHUTDOWN: &str = "left";
 
 /// Returns what happened since an agent last used this data directory.
-pub(crate) fn detect(root: &Path) -> io::Result<DowntimeCause> {
+pub fn detect(root: &Path) -> io::Result<DowntimeCause> {
     let marker = |name: &str| fs::read_to_string(root.join(name)).ok();
     // A missing marker file means that no agent ran here before, or that the disk was full when the
     // previous agent wrote it.

@@ -78,7 +78,7 @@ fn find_target(dir: &RunDir, container: &str, command: Vec<String>) -> io::Resul
         )
     } else {
         let spec = dir.spec()?;
-        let plan = spec.map(|spec| plain::plan(&spec)).transpose()?;
+        let plan = spec.map(|spec| plain::plan(&spec));
         let started = dir.started()?.map(|started| (started.pid, started.ticks));
         (plan.filter(|plan| plan.name == container), started)
     };

@@ -18,11 +18,10 @@ use rustix::process::{Signal, getpid};
 use tracing::warn;
 
 use super::{cgroup, follow, kill};
-use crate::edge::files::data_dir::AgentDataDir;
+use crate::RunSpec;
 use crate::edge::files::run::{FreezeRecord, RunDir};
 use crate::edge::files::unless_corrupt;
 use crate::edge::kernel::procs;
-use crate::{RunId, RunSpec};
 
 /// Maximum number of passes when moving a run's processes between cgroups. Later passes catch
 /// processes that were forked during an earlier one. Frozen processes cannot fork.
@@ -43,8 +42,7 @@ pub fn pause(dir: &RunDir, spec: &RunSpec) -> io::Result<()> {
         ..choose_cgroup(spec)?
     };
     dir.write_paused(&paused)?;
-    // The supervisor must know of the record before anything is frozen. SIGCHLD is harmless to a
-    // supervisor of any release, whereas one of Stoa 0.1 may die of SIGUSR1.
+    // The supervisor must know of the record before anything is frozen.
     let done = follow::signal_supervisor(dir, Signal::CHILD).and_then(|()| freeze(&paused, spec));
     // A concurrent kill writes its kill record before it thaws the run. Either that kill or this
     // function therefore always thaws the run.
@@ -94,20 +92,6 @@ pub fn refuse_if_frozen(dir: &RunDir) -> io::Result<()> {
         "the task is frozen, because its host is short of CPU or memory: try again when its \
          status no longer has the reason Paused",
     ))
-}
-
-/// Thaws all frozen runs, before the agent exits. The supervisor of an older release would not.
-pub fn resume_all(data_dir: &AgentDataDir) {
-    let entries = fs::read_dir(data_dir.root().join("tasks"));
-    for entry in entries.into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        let Some(id) = name.to_str().and_then(|name| name.parse::<RunId>().ok()) else {
-            continue;
-        };
-        if let Err(error) = resume(&data_dir.run(&id)) {
-            warn!(run = %id, %error, "cannot resume a paused run");
-        }
-    }
 }
 
 /// Thaws and removes leftover v1 freezer cgroups. `parent` is the agent's parent cgroup under any
@@ -299,9 +283,7 @@ mod tests {
     #[test]
     fn run_is_frozen_and_thawed() {
         let root = tempfile::tempdir().unwrap();
-        let data_dir = AgentDataDir::open(&root.path().join("data")).unwrap();
-        let id = RunId::new("u", 0).unwrap();
-        let dir = data_dir.run(&id);
+        let dir = RunDir::new(root.path().join("u.0"));
         let group = root.path().join("group");
         fs::create_dir(&group).unwrap();
         let state = || fs::read_to_string(group.join(V2_FREEZE_FILE)).unwrap();
@@ -314,7 +296,7 @@ mod tests {
         pause(&dir, &spec).unwrap();
         assert!(resume_if_abandoned(&dir).unwrap(), "its agent is alive");
         assert_eq!((state().as_str(), dir.is_paused()), ("1", true));
-        resume_all(&data_dir);
+        resume(&dir).unwrap();
         assert_eq!((state().as_str(), dir.is_paused()), ("0", false));
         // A run that is being stopped must be able to receive the signal.
         let stop = crate::StopReason::Requested;

@@ -80,11 +80,7 @@ fn mark_interrupted(dir: &RunDir, container: &ContainerDirective) -> io::Result<
     if record.running.take().is_some() {
         record.history.exit = Some(InstanceExit::unknown(&record, Some(clock::now_us())));
     }
-    if let Some(exit) = &mut record.history.exit {
-        // A supervisor of Stoa 0.1 does not do this itself.
-        if record.history.is_stopping && record.history.backoff_ms.is_none() {
-            exit.interrupt(&container.restart);
-        }
+    if let Some(exit) = &record.history.exit {
         // Init containers run again, because what they set up may be gone.
         let restarts = container.role == ContainerRole::Init
             || record.history.backoff_ms.is_some()

@@ -28,7 +28,7 @@ use self::hooks::HookProcess;
 pub use self::results::sync_result_volumes;
 use self::script::SupervisedScript;
 use self::stdio::{ContainerStdio, StdioOverride};
-use super::cgroup::OomWatch;
+use super::cgroup::{ForkWatch, OomWatch};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
 use super::launch::{LaunchStage, LaunchStdio};
@@ -87,6 +87,7 @@ pub(super) struct SupervisedRun<'a> {
     pub(super) oom_watch: Option<OomWatch>,
     /// Whether a container has had an OOM kill that a success of the run would hide.
     pub(super) has_oom_kill: bool,
+    pub(super) fork_watch: ForkWatch,
     /// Whether a stop from outside began before the run had its result.
     pub(super) was_stopped: bool,
     /// Set if the run has a batch script.
@@ -132,7 +133,7 @@ impl<'a> SupervisedRun<'a> {
         let has_plans = planned.is_some();
         let mut plans = match planned {
             Some(plans) => plans,
-            None => vec![plain::plan(spec)?],
+            None => vec![plain::plan(spec)],
         };
         let written = if has_plans {
             dir.ensure_process_dir()?;
@@ -180,6 +181,7 @@ impl<'a> SupervisedRun<'a> {
             oom_watch_at_ms: needs_oom_watch.then(|| clock::now_ms() + OOM_WATCH_DELAY_MS),
             oom_watch: None,
             has_oom_kill: false,
+            fork_watch: ForkWatch::start(&spec.cgroups),
             was_stopped: false,
             script: SupervisedScript::open(dir, spec)?,
             policy,

@@ -33,11 +33,6 @@ const IDLE_MAX: usize = 16;
 
 /// Whether the run may get the supervisor of an earlier run, and leave it to a later one.
 pub(super) fn may_share_supervisor(dir: &RunDir, spec: &RunSpec) -> io::Result<bool> {
-    // Signals and the release exclude each other through the lock of the `record` file, which the
-    // runs of earlier releases lack.
-    if dir.may_have_replaced_spec()? {
-        return Ok(false);
-    }
     let Some(run) = &spec.container_spec else {
         // Root's Mesos task has its own mounts, which only open its sandbox to other users.
         let is_shareable = |step| is_unconfined(step) || matches!(step, IsolationStep::Root(_));

@@ -124,7 +124,7 @@ impl PersistentDir {
     /// make the volume unusable, so a failed write is left to the next call.
     pub(super) fn state_with(&self, volume: &VolumeObject) -> io::Result<PersistentDiskState> {
         let mut state = self.state()?;
-        let object = Some(Box::new(volume_record(volume)));
+        let object = Box::new(volume_record(volume));
         if let PersistentDiskState::Present(record) = &mut state
             && record.object != object
         {
@@ -250,8 +250,7 @@ pub(super) fn is_imported(path: &Path) -> bool {
 
 /// Records a complete import, if the volume at `path` awaits one. Idempotent.
 pub(super) fn mark_imported(path: &Path) -> io::Result<()> {
-    let object = read_record(path).and_then(|record| record.object);
-    if object.is_some_and(|it| it.awaits_import()) {
+    if read_record(path).is_some_and(|record| record.object.awaits_import()) {
         File::create(path.join(IMPORTED))?;
         sync_dir(path)?;
     }
@@ -278,13 +277,13 @@ pub(super) fn charged_bytes(path: &Path) -> Option<u64> {
 }
 
 /// Returns the record with which the steps of [`CREATION`] start.
-pub(super) fn initial_record(volume: String, bytes: u64) -> PersistentRecord {
+pub(super) fn initial_record(volume: &VolumeObject, bytes: u64) -> PersistentRecord {
     let reason = String::new();
     PersistentRecord {
-        volume,
+        volume: full_name(volume),
         bytes,
         backing: PersistentBacking::Directory { reason },
-        object: None,
+        object: Box::new(volume_record(volume)),
     }
 }
 

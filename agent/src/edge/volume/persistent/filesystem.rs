@@ -151,7 +151,7 @@ impl<'a> VolumeImage<'a> {
         }
     }
 
-    /// Allocates the image. One of Stoa 0.1 is sparse, and may still be mounted with `discard`.
+    /// Fills the holes of the image, which a copy of the data directory or `fstrim` can leave.
     pub(super) fn reserve(&self, min_free: DiskThreshold) -> io::Result<()> {
         self.prevent_holes();
         let released = self.released_bytes();
@@ -181,25 +181,11 @@ impl<'a> VolumeImage<'a> {
     }
 
     /// Gives the space of the first `released` bytes of `reserved` to the host.
-    fn release(&self, released: u64) -> io::Result<()> {
+    pub(super) fn release(&self, released: u64) -> io::Result<()> {
         if released == 0 {
             return Ok(());
         }
         allocation::release(&self.file(), &self.reserved_extents(released)?)
-    }
-
-    /// Frees the space of a volume that has shrunk without that, as under releases up to 0.4.0.
-    pub(super) fn release_kept_space(&self) -> io::Result<()> {
-        let released = self.released_bytes();
-        if released == 0 {
-            return Ok(());
-        }
-        let bytes = fs::metadata(self.file())?.len();
-        // The host's count includes its own metadata, so it is never exact.
-        if allocation::allocated_bytes(&self.file())? + released / 2 <= bytes {
-            return Ok(());
-        }
-        self.release(released)
     }
 
     fn reserved_extents(&self, bytes: u64) -> io::Result<Vec<Range<u64>>> {

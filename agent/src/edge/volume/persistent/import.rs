@@ -224,7 +224,7 @@ fn open(dir: &PersistentDir) -> io::Result<(OpenVolumeRoot, PersistentRecord)> {
 }
 
 /// Removes what an import has left beside the volume at `path`, and in it.
-fn clean_up(path: &Path, dir: Option<&PersistentDir>) -> io::Result<()> {
+pub(super) fn clean_up(path: &Path, dir: Option<&PersistentDir>) -> io::Result<()> {
     let staging = path.with_extension(STAGING);
     if !fs::exists(&staging)? {
         return Ok(());

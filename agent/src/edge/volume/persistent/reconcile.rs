@@ -11,7 +11,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeStatus};
-use manifests::restore::volume_record;
 use runtime::edge::kernel::host;
 use serde_json::json;
 use tracing::info;
@@ -102,14 +101,6 @@ impl PersistentVolumes {
         results.into_iter().collect()
     }
 
-    /// Frees what the volume at `path` has kept of a larger size.
-    pub(super) fn release_kept_space(&self, path: &Path) -> io::Result<()> {
-        match PersistentDir::lock(path)? {
-            Some(dir) if !self.transfers.is_importing(path) => dir.image().release_kept_space(),
-            Some(_) | None => Ok(()),
-        }
-    }
-
     /// Performs the next step for a Volume.
     pub(super) fn reconcile(&self, volume: &VolumeObject) -> io::Result<VolumeReport> {
         let path = self.path(volume)?;
@@ -169,8 +160,7 @@ impl PersistentVolumes {
             allocation::check_space(self.data_dir.root(), image_size(bytes), self.min_free)?;
         }
         info!(volume = name, bytes, "creating a persistent volume");
-        let mut record = directory::initial_record(name, bytes);
-        record.object = Some(Box::new(volume_record(volume)));
+        let mut record = directory::initial_record(volume, bytes);
         CREATION
             .iter()
             .try_for_each(|step| step(path, &mut record, self.min_free))

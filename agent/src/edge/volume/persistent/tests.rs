@@ -156,7 +156,7 @@ fn a_kill_at_any_step_of_creation_leaves_one_volume_or_none() {
     for done in 0..=CREATION.len() {
         for is_deleted in [false, true] {
             let mut fixture = VolumeFixture::new();
-            let mut record = initial_record("d/v".to_owned(), 4 << 20);
+            let mut record = initial_record(&fixture.object, 4 << 20);
             for step in &CREATION[..done] {
                 step(&fixture.path(), &mut record, fixture.volumes.min_free).unwrap();
             }
@@ -287,10 +287,10 @@ fn a_shrunk_volume_frees_its_space_and_still_owns_the_rest() {
         assert_eq!(fixture.resize("8Mi").message, None);
         assert_eq!(taken_mib(), 18);
 
-        // This is how release 0.4.0 leaves a shrunk volume.
+        // The migration frees the space again.
         fixture.release("t");
         assert!(shell(&fixture.path(), "fallocate -l 42M image"));
-        fixture.volumes.release_kept_space(&fixture.path()).unwrap();
+        migrations::release_kept_space(&fixture.path()).unwrap();
         assert_eq!(taken_mib(), 18);
 
         fixture.take("t").unwrap();
@@ -368,7 +368,7 @@ fn a_power_cut_during_or_after_creation_loses_no_synced_record() {
             assert_eq!(after.conditions(), ["Ready"], "{name}");
             fs::read_to_string(after.take("t").unwrap().join("rows")).ok()
         };
-        let mut record = initial_record("d/v".to_owned(), 4 << 20);
+        let mut record = initial_record(&fixture.object, 4 << 20);
         for (index, step) in CREATION.iter().enumerate() {
             step(&fixture.path(), &mut record, fixture.volumes.min_free).unwrap();
             assert_eq!(after_power_cut(&index.to_string(), &fixture.object), None);

@@ -94,9 +94,6 @@ impl VolumeWorkers {
     async fn work(self: Arc<Self>, path: PathBuf, mut updates: VolumeUpdates) {
         let key = path.display().to_string();
         let _owner = self.owners.lock(&key).await;
-        if let Err(error) = self.release_kept_space(&path).await {
-            warn!(volume = key, %error, "cannot free the space of a shrunk volume");
-        }
         while updates.has_changed().is_ok() {
             match self.sync(&path, &mut updates).await {
                 Ok(Some(delay)) => _ = timeout(delay, updates.changed()).await,
@@ -107,17 +104,6 @@ impl VolumeWorkers {
                 }
             }
         }
-    }
-
-    async fn release_kept_space(&self, path: &Path) -> io::Result<()> {
-        let _slot = self.wait_for_slot(path).await?;
-        let own = path.to_owned();
-        self.run_blocking(move |volumes| {
-            // A killed agent may have left the file system frozen.
-            volumes.sweep_volume(&own)?;
-            volumes.release_kept_space(&own)
-        })
-        .await
     }
 
     /// Cleans up and reconciles a volume, and reports its status. Returns a delay if that must be

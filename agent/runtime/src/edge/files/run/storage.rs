@@ -1,8 +1,7 @@
 //! Where a record is stored: in a file of its own name if that exists, and otherwise in a slot of
 //! the run's `record` file.
 //!
-//! A record gets its own file once it fits no slot. The runs of releases up to 0.4.0 have no
-//! `record` file and never get one, because their supervisors know only the separate files.
+//! A record gets its own file once it fits no slot. A power cut can take the `record` file.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -12,53 +11,28 @@ use rustix::fs::FlockOperation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::names::{CLAIM, EXIT, KILL, REPORTED, SPEC};
+use super::names::CLAIM;
 use super::record_file::{COMMAND_BYTES, CONTAINERS_BYTES, RecordFile};
 use super::{RunClaim, RunDir};
 use crate::RunSpec;
-use crate::edge::files::{
-    preallocate, remove_if_present, replace_json, sync_dir, write_atomic, write_private,
-};
+use crate::edge::files::{remove_if_present, replace_json, sync_dir, write_atomic};
 
 impl RunDir {
     /// Reserves space for the records that are written after the run starts.
     pub(crate) fn preallocate(&self, spec: &RunSpec) -> io::Result<()> {
-        let file = if self.has_own_file(SPEC)? {
-            RecordFile::open_for_writing(&self.0)?
-        } else {
-            Some(RecordFile::create(&self.0)?)
+        let bytes = match spec.container_spec {
+            Some(_) => CONTAINERS_BYTES,
+            None => COMMAND_BYTES,
         };
-        match file {
-            Some(file) if spec.container_spec.is_some() => file.preallocate(CONTAINERS_BYTES),
-            Some(file) => file.preallocate(COMMAND_BYTES),
-            None => [EXIT, KILL, REPORTED, "forbid"]
-                .into_iter()
-                .try_for_each(|name| preallocate(&self.0.join(name))),
-        }
+        RecordFile::create(&self.0)?.preallocate(bytes)
     }
 
     /// Claims the run. Returns false if it is already claimed. At most one claim succeeds.
     pub fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
-        let json = serde_json::to_vec(claim)?;
-        if let Some(file) = self.slots_for(CLAIM)? {
-            return file.claim(&json);
+        if self.has_own_file(CLAIM)? {
+            return Ok(false);
         }
-
-        // When the agent forbids a start, it stages its claim in a preallocated file. Each
-        // supervisor uses its own staging file, because several supervisors may race.
-        let staging = self.0.join(if claim.forbids {
-            "forbid.draft".to_owned()
-        } else {
-            format!("claim.{}", claim.pid)
-        });
-        write_private(&staging, &json)?;
-        let linked = fs::hard_link(&staging, self.0.join(CLAIM));
-        fs::remove_file(&staging)?;
-        match linked {
-            Ok(()) => Ok(true),
-            Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(false),
-            Err(e) => Err(e),
-        }
+        RecordFile::create(&self.0)?.claim(&serde_json::to_vec(claim)?)
     }
 
     /// Calls `action`, which must write no record. Meanwhile, no supervisor can release the run.

@@ -135,16 +135,10 @@ fn a_damaged_slot_affects_only_its_own_record() {
 }
 
 #[test]
-fn a_run_of_an_earlier_release_keeps_its_separate_files() {
+fn a_run_that_has_lost_its_record_file_is_claimed_once() {
     let root = tempfile::tempdir().unwrap();
-    let dir = RunDir::new(root.path().to_path_buf());
-    fs::write(dir.path().join(SPEC), "{").unwrap();
-    let aborted = dir.abort_before_start(&RunSpec::default(), ExitCause::Forgotten, 1);
-    assert!(aborted.unwrap());
-    assert!(!dir.claim(&claim(1)).unwrap());
-    dir.mark_reported().unwrap();
-    let names = files(&dir)
-        .into_keys()
-        .filter(|name| !name.ends_with(".draft"));
-    assert_eq!(Vec::from_iter(names), [CLAIM, EXIT, REPORTED, SPEC]);
+    let dir = create(&root);
+    fs::remove_file(dir.path().join("record")).unwrap();
+    assert!(dir.claim(&claim(1)).unwrap());
+    assert!(!dir.claim(&claim(2)).unwrap());
 }

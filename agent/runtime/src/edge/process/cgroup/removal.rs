@@ -29,7 +29,7 @@ impl Cgroups {
 pub fn remove_all(data_dir: &Path, suffix: &str) -> io::Result<()> {
     let record = fs::read_to_string(data_dir.join(RECORD)).unwrap_or_default();
     let mut known: Vec<PathBuf> = record.lines().map(PathBuf::from).collect();
-    // Agents of earlier releases wrote no record.
+    // A run keeps its cgroups when the agent restarts elsewhere, and a full disk takes no record.
     for entry in fs::read_dir(data_dir.join("tasks"))? {
         let spec = follow::spec_or_default(&RunDir::new(entry?.path()));
         known.extend(spec.unwrap_or_default().cgroups);

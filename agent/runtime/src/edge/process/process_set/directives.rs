@@ -225,7 +225,6 @@ impl SupervisedRun<'_> {
         container.termination = None;
         container.record = ProcessRecord {
             restarts: container.record.restarts + u32::from(previous.is_some()),
-            is_directed: true,
             history: ContainerHistory {
                 origin: plan.origin.clone(),
                 top_layer: if self.policy.plans_together {
