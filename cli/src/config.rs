@@ -12,16 +12,12 @@ use clap::{ArgMatches, Command};
 use serde_json::{Map, Value};
 
 use crate::exit::{CliError, CliResult};
-use crate::output;
 
 /// The agent's configuration file in the package.
 pub(crate) const AGENT_FILE: &str = "/etc/stoa/agent.yaml";
 
 /// The server's configuration file in the package.
 pub(crate) const SERVER_FILE: &str = "/etc/stoa/server.yaml";
-
-/// The flags for which the word `false` is a usable value.
-const NAME_FLAGS: [&str; 2] = ["name", "cluster-name"];
 
 /// Returns the command line with the flags from its configuration file appended, or `None` if there
 /// is no `--config`.
@@ -118,13 +114,6 @@ fn to_flags(command: &Command, key: &str, value: &Value) -> Vec<String> {
         match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" if is_switch => Some(format!("--{key}")),
             "false" | "no" | "off" if is_switch => None,
-            // Release 0.1.0 read `mesos-listen: false` as no flag at all.
-            "false" if !value.is_array() && !NAME_FLAGS.contains(&key) => {
-                output::warn(&[format!(
-                    "`{key}: {text}` is ignored; remove it from the configuration file"
-                )]);
-                None
-            }
             _ => Some(format!("--{key}={text}")),
         }
     });
@@ -173,11 +162,6 @@ mod tests {
             assert_eq!(flags_of(&file), expected);
         }
         assert_eq!(flags_of("attribute: {a: }\ntoken:"), "--attribute=a=");
-    }
-
-    #[test]
-    fn false_drops_a_flag_that_takes_a_value() {
-        assert_eq!(flags_of("ingress-http: false\ndata-dir: False"), "");
     }
 
     #[test]

@@ -49,12 +49,13 @@ pub fn canonical(name: &str) -> &str {
     match name {
         "ephemeral-storage" => DISK,
         "nvidia.com/gpu" | "amd.com/gpu" => GPUS,
-        other => canonical_in_0_1(other),
+        other => digest_name(other),
     }
 }
 
-/// The aliases that a [`ResourceList`] had in Stoa 0.1. Stored digests depend on them.
-fn canonical_in_0_1(name: &str) -> &str {
+/// Returns the name under which a resource enters the digest of a process. Running tasks have their
+/// digests stored, and agents compute them too, so another alias here would restart tasks.
+fn digest_name(name: &str) -> &str {
     match name {
         "cpu" => CPUS,
         "memory" => MEM,

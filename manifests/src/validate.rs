@@ -86,38 +86,12 @@ impl SpecKind {
     }
 }
 
-/// The rules that an object violates.
-#[derive(Debug)]
-pub struct RuleViolations {
-    /// The violations for which the object is rejected.
-    pub errors: Vec<FieldError>,
-    /// Those that an earlier release accepted, and that are safe. They keep their meaning.
-    harmless: Vec<FieldError>,
-}
-
-impl RuleViolations {
-    /// Returns a warning for each harmless violation.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let all = self.harmless.iter();
-        all.map(|one| format!("{one} (accepted for compatibility)"))
-            .collect()
-    }
-}
-
 /// Returns all schema errors followed by all semantic errors. If a field has both, only the
 /// semantic error is kept.
 #[must_use]
 pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
-    violations_with_schema(schema, kind, object).errors
-}
-
-/// Like [`validate_with_schema`], and also returns the harmless violations.
-#[must_use]
-pub fn violations_with_schema(schema: &Value, kind: &str, object: &Value) -> RuleViolations {
     let SemanticValidator {
         errors: semantic,
-        harmless,
         undecodable,
     } = run(kind, object);
     let semantic_paths: BTreeSet<&str> = semantic.iter().map(|error| error.path.as_str()).collect();
@@ -127,22 +101,13 @@ pub fn violations_with_schema(schema: &Value, kind: &str, object: &Value) -> Rul
     }
     errors.retain(|error| !semantic_paths.contains(error.path.as_str()));
     errors.extend(semantic);
-    RuleViolations { errors, harmless }
+    errors
 }
 
 /// Returns the semantic errors of an object, or none if its kind is not one of Stoa's.
 #[must_use]
 pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
     run(kind, object).errors
-}
-
-/// Returns the warnings of [`RuleViolations`] for an object.
-#[must_use]
-pub fn compatibility_warnings(kind: &str, object: &Value) -> Vec<String> {
-    let SemanticValidator {
-        errors, harmless, ..
-    } = run(kind, object);
-    RuleViolations { errors, harmless }.warnings()
 }
 
 fn run(kind: &str, object: &Value) -> SemanticValidator {
@@ -168,7 +133,8 @@ fn run(kind: &str, object: &Value) -> SemanticValidator {
             check.resources(&spec.field("resources"));
         }
         "Agent" => {
-            // An agent of Stoa 0.1 may report its GPUs under two names.
+            // A merge patch of the status can leave a resource under two names. Refusing it would
+            // keep the agent out of the cluster, so Stoa's name prevails instead.
             check.amounts(&root.field("status").field("capacity"));
             check.amounts(&root.field("status").field("allocatable"));
             check.amounts(&root.field("status").field("revocable"));
@@ -219,25 +185,13 @@ impl<'a> ValueAtPath<'a> {
 #[derive(Default)]
 struct SemanticValidator {
     errors: Vec<FieldError>,
-    harmless: Vec<FieldError>,
     /// The specs that the typed rules could not read. The schema usually has a more precise error.
     undecodable: Vec<FieldError>,
 }
 
 impl SemanticValidator {
     fn invalid(&mut self, at: &ValueAtPath<'_>, reason: &str) {
-        self.report(
-            FieldError::invalid(at.path.clone(), at.value, reason),
-            false,
-        );
-    }
-
-    fn report(&mut self, violation: FieldError, is_harmless: bool) {
-        if is_harmless {
-            violation.add_to(&mut self.harmless)
-        } else {
-            violation.add_to(&mut self.errors)
-        }
+        FieldError::invalid(at.path.clone(), at.value, reason).add_to(&mut self.errors);
     }
 
     fn framework(&mut self, spec: &ValueAtPath<'_>) {

@@ -196,8 +196,7 @@ fn server_warnings(given: &ManifestObject) -> Vec<String> {
     if header.api_version != API_VERSION {
         return Vec::new();
     }
-    let mut warnings = validate::compatibility_warnings(header.kind, &given.object);
-    warnings.extend(validate::warnings(header.kind, &given.object));
+    let warnings = validate::warnings(header.kind, &given.object);
     let locate = |text: &String| format!("{}: {text}", given.location);
     warnings.iter().map(locate).collect()
 }

@@ -192,12 +192,12 @@ fn rules_apply_to_the_objects_after_them(dir: &Path) {
 }
 
 #[test]
-fn a_client_dry_run_warns_of_a_harmless_violation() {
+fn a_client_dry_run_warns_of_a_probable_mistake() {
     let dir = tempfile::tempdir().unwrap();
-    let file = task("t", "tolerations: [{effect: NoSchedule}]");
+    let file = task("t", "maxRunTime: 90");
     let text = succeed(dir.path(), "apply -f - --dry-run=client", &file).err;
     assert!(text.starts_with("warning: "), "{text}");
-    assert!(text.contains("spec.tolerations[0].operator"), "{text}");
+    assert!(text.contains("spec.maxRunTime: 90 means seconds"), "{text}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonical, canonical_in_0_1,
+    GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonical, digest_name,
     is_byte_resource,
 };
 
@@ -76,7 +76,7 @@ impl ResourceList {
 
     /// Like [`Self::exact`], with the names that digests contain.
     pub(crate) fn exact_for_digest(&self) -> Result<Resources, Vec<ResourceEntryError>> {
-        self.parse_with(canonical_in_0_1)
+        self.parse_with(digest_name)
     }
 
     /// Returns an error for each entry whose resource the list also has under another name.
@@ -119,7 +119,7 @@ impl ResourceList {
     ) -> Result<(), String> {
         validate_name(key)?;
         if name != key && self.0.contains_key(name) {
-            return if canonical_in_0_1(key) == name {
+            return if digest_name(key) == name {
                 Err(alias_message(name))
             } else {
                 Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::names;
-use crate::schema::{ERRORS_MAX, FieldError, FieldErrorReason};
+use crate::schema::{FieldError, FieldErrorReason};
 
 use serde::Serialize;
 use serde_json::json;
@@ -16,8 +16,6 @@ pub type NameRule = fn(&str) -> Option<String>;
 #[derive(Debug, Default)]
 pub struct FieldCauses {
     errors: Vec<FieldError>,
-    /// The harmless violations. `None` if they are errors too, as in Kubernetes' kinds.
-    warnings: Option<Vec<FieldError>>,
 }
 
 impl From<FieldCauses> for Vec<FieldError> {
@@ -27,36 +25,8 @@ impl From<FieldCauses> for Vec<FieldError> {
 }
 
 impl FieldCauses {
-    /// Returns a collector in which harmless violations are warnings.
-    pub(super) const fn lenient() -> Self {
-        Self {
-            errors: Vec::new(),
-            warnings: Some(Vec::new()),
-        }
-    }
-
-    /// Runs checks of values that Kubernetes rejects, but with which a Task runs safely. Release
-    /// 0.1.0 accepted them, so they must not become errors of a Task.
-    pub(super) fn harmless(&mut self, check: impl FnOnce(&mut Self)) {
-        self.harmless_if(true, check);
-    }
-
-    /// Like [`Self::harmless`], for checks that only some values fail harmlessly.
-    pub(super) fn harmless_if(&mut self, is_harmless: bool, check: impl FnOnce(&mut Self)) {
-        let known = self.len();
-        check(self);
-        if is_harmless && let Some(warnings) = &mut self.warnings {
-            warnings.extend(self.errors.drain(known..));
-            warnings.truncate(ERRORS_MAX);
-        }
-    }
-
     fn push(&mut self, error: FieldError) {
         error.add_to(&mut self.errors);
-    }
-
-    pub(super) fn take_warnings(&mut self) -> Vec<FieldError> {
-        self.warnings.take().unwrap_or_default()
     }
 
     /// Whether every field is valid so far.
@@ -112,10 +82,8 @@ impl FieldCauses {
     /// Runs checks whose paths are relative to `path`.
     pub fn below(&mut self, path: &str, check: impl FnOnce(&mut Self)) {
         let known = self.len();
-        let warned = self.warnings.as_ref().map_or(0, Vec::len);
         check(self);
-        let warnings = self.warnings.iter_mut().flat_map(|all| &mut all[warned..]);
-        for cause in self.errors[known..].iter_mut().chain(warnings) {
+        for cause in &mut self.errors[known..] {
             cause.path = format!("{path}.{}", cause.path);
         }
     }

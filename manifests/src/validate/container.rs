@@ -99,14 +99,11 @@ fn init_probes(
     container: &Container,
     spec: &EnclosingSpec<'_>,
 ) {
-    let is_sidecar = sizes::is_sidecar(container);
-    if !is_sidecar {
-        let text = "may not be set for init containers without restartPolicy=Always";
-        causes.harmless(|causes| probes::forbid(causes, path, container, text));
-    }
-    // A Task runs them despite the warning, so they must be valid.
-    if is_sidecar || spec.kind == SpecKind::Task {
+    if sizes::is_sidecar(container) {
         probes::validate(causes, path, container, spec.grace_s);
+    } else {
+        let text = "may not be set for init containers without restartPolicy=Always";
+        probes::forbid(causes, path, container, text);
     }
 }
 
@@ -127,13 +124,11 @@ fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &En
         &PULL_POLICIES,
     );
     let message_policy = container.termination_message_policy.as_deref();
-    causes.harmless(|causes| {
-        causes.one_of(
-            at("terminationMessagePolicy"),
-            message_policy,
-            &["File", "FallbackToLogsOnError"],
-        );
-    });
+    causes.one_of(
+        at("terminationMessagePolicy"),
+        message_policy,
+        &["File", "FallbackToLogsOnError"],
+    );
     env::validate(causes, path, container, spec.kind);
     if let Some(context) = &container.security_context {
         security::validate(causes, &at("securityContext"), context);

@@ -24,12 +24,12 @@ impl SemanticValidator {
     /// Validates the field `demand` of a framework's spec.
     pub(super) fn demand(&mut self, spec: &ValueAtPath<'_>) {
         let demand = spec.field("demand");
-        let is_set =
-            codec::from_value(demand.value).is_ok_and(|own: Demand| own != Demand::default());
-        if is_set && spec.field("scheduler").text() != Some("External") {
+        let suppresses = codec::from_value(demand.value)
+            .is_ok_and(|own: Demand| own.suppressed || !own.suppressed_pools.is_empty());
+        if suppresses && spec.field("scheduler").text() != Some("External") {
             let reason = "a built-in framework gets no offers, and suppressing them keeps its \
                           tasks pending; remove it, or set scheduler: External";
-            self.harmless
+            self.errors
                 .push(FieldError::forbidden(demand.path.clone(), reason));
         }
         for name in ["minimum", "total"] {

@@ -5,9 +5,8 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::SpecKind;
-use super::volumes::FILE_FIELDS;
 use crate::names;
-use crate::resources::{CPUS, DISK, GPUS, MEM, Milli};
+use crate::resources::{CPUS, DISK, GPUS, MEM};
 use crate::validate::causes::{FieldCauses, indexed};
 
 /// The fields that a variable can have, besides single labels and annotations.
@@ -56,25 +55,21 @@ pub(super) fn validate(
     }
     let list = format!("{path}.envFrom");
     for (path, source) in indexed(&list, container.env_from.as_ref()) {
-        causes.harmless(|causes| {
-            causes.name(
-                format!("{path}.prefix"),
-                source.prefix.as_deref(),
-                variable_name,
-            );
-        });
+        causes.name(
+            format!("{path}.prefix"),
+            source.prefix.as_deref(),
+            variable_name,
+        );
         let map = source
             .config_map_ref
             .as_ref()
-            .map(|map| ("configMapRef", &map.name, map.optional));
+            .map(|map| ("configMapRef", &map.name));
         let secret = source
             .secret_ref
             .as_ref()
-            .map(|secret| ("secretRef", &secret.name, secret.optional));
-        for (field, name, optional) in map.into_iter().chain(secret) {
-            causes.harmless_if(may_be_missing(name, optional), |causes| {
-                causes.required_name(format!("{path}.{field}.name"), name, names::dns_subdomain);
-            });
+            .map(|secret| ("secretRef", &secret.name));
+        for (field, name) in map.into_iter().chain(secret) {
+            causes.required_name(format!("{path}.{field}.name"), name, names::dns_subdomain);
         }
         if map.is_some() == secret.is_some() {
             causes.invalid(
@@ -84,12 +79,6 @@ pub(super) fn validate(
             );
         }
     }
-}
-
-/// Whether the agent skips a reference that matches nothing. It puts the name into a request, so
-/// the name must still be a plain word.
-fn may_be_missing(name: &str, optional: Option<bool>) -> bool {
-    optional == Some(true) && names::data_key(name).is_none()
 }
 
 pub(super) fn variable_name(name: &str) -> Option<String> {
@@ -115,20 +104,18 @@ fn value_from(
     let map = source
         .config_map_key_ref
         .as_ref()
-        .map(|map| ("configMapKeyRef", &map.name, &map.key, map.optional));
+        .map(|map| ("configMapKeyRef", &map.name, &map.key));
     let secret = source
         .secret_key_ref
         .as_ref()
-        .map(|secret| ("secretKeyRef", &secret.name, &secret.key, secret.optional));
-    for (field, name, key, optional) in map.into_iter().chain(secret) {
-        causes.harmless_if(may_be_missing(name, optional), |causes| {
-            causes.name(
-                format!("{path}.{field}.name"),
-                Some(name),
-                names::dns_subdomain,
-            );
-            causes.required_name(format!("{path}.{field}.key"), key, names::data_key);
-        });
+        .map(|secret| ("secretKeyRef", &secret.name, &secret.key));
+    for (field, name, key) in map.into_iter().chain(secret) {
+        causes.name(
+            format!("{path}.{field}.name"),
+            Some(name),
+            names::dns_subdomain,
+        );
+        causes.required_name(format!("{path}.{field}.key"), key, names::data_key);
     }
     causes.unsupported(
         format!("{path}.fileKeyRef"),
@@ -159,20 +146,14 @@ pub(super) fn field_ref(
     let own = format!("{path}.fieldPath");
     let mut maps = ["metadata.labels['", "metadata.annotations['"].into_iter();
     let key = maps.find_map(|map| field.field_path.strip_prefix(map)?.strip_suffix("']"));
-    // The agent resolves all fields in both places, but writes files before it knows the addresses.
-    let name = field.field_path.as_str();
-    let is_resolved = key.is_some()
-        || allowed.contains(&name)
-        || FILE_FIELDS.contains(&name)
-        || VARIABLE_FIELDS.contains(&name) && !name.starts_with("status.");
-    causes.harmless_if(is_resolved, |causes| match key {
+    match key {
         _ if field.api_version.as_ref().is_some_and(|own| own != "v1") => {
             causes.invalid(own, &field.field_path, "apiVersion must be v1")
         }
         Some(key) => causes.name(path, Some(&key.to_lowercase()), names::label_key),
         None if field.field_path.is_empty() => causes.required(own, ""),
         None => causes.one_of(own, Some(&field.field_path), allowed),
-    });
+    }
 }
 
 /// Validates a reference to a request or a limit.
@@ -185,19 +166,16 @@ pub(super) fn resource_field_ref(
     let name = ["limits.", "requests."]
         .iter()
         .find_map(|list| field.resource.strip_prefix(list));
-    causes.harmless_if(name.is_some(), |causes| match &*field.resource {
+    match &*field.resource {
         _ if kind == SpecKind::Task && matches!(name, Some(CPUS | MEM | DISK | GPUS)) => {}
         "" => causes.required(format!("{path}.resource"), ""),
         resource => causes.one_of(format!("{path}.resource"), Some(resource), &RESOURCE_FIELDS),
-    });
+    }
     let divisors: &[&str] = if matches!(name, Some("cpu" | CPUS)) {
         &["0", "1", "1m"]
     } else {
         &BYTE_DIVISORS
     };
     let divisor = field.divisor.as_ref().map(|divisor| &*divisor.0);
-    let is_quantity = divisor.is_some_and(|text| text.parse::<Milli>().is_ok());
-    causes.harmless_if(is_quantity, |causes| {
-        causes.one_of(format!("{path}.divisor"), divisor, divisors);
-    });
+    causes.one_of(format!("{path}.divisor"), divisor, divisors);
 }

@@ -85,7 +85,7 @@ pub fn tolerations(
             toleration.effect.as_deref(),
             &EFFECTS,
         );
-        causes.harmless(|causes| toleration_consistency(causes, &path, toleration, kind));
+        toleration_consistency(causes, &path, toleration, kind);
     }
 }
 
@@ -141,9 +141,7 @@ pub fn spread(
     for (path, rule) in indexed(&format!("{path}.topologySpreadConstraints"), all) {
         let at = |field: &str| format!("{path}.{field}");
         causes.within(at("maxSkew"), Some(rule.max_skew), 1..=i64::MAX);
-        causes.harmless(|causes| {
-            causes.required_name(at("topologyKey"), &rule.topology_key, |_| None);
-        });
+        causes.required_name(at("topologyKey"), &rule.topology_key, |_| None);
         causes.one_of(
             at("whenUnsatisfiable"),
             Some(&rule.when_unsatisfiable),
@@ -198,9 +196,7 @@ fn node_affinity(causes: &mut FieldCauses, path: &str, affinity: &NodeAffinity, 
 }
 
 fn weight(causes: &mut FieldCauses, path: &str, weight: i32) {
-    causes.harmless_if(weight > 0, |causes| {
-        causes.within(format!("{path}.weight"), Some(weight), 1..=100);
-    });
+    causes.within(format!("{path}.weight"), Some(weight), 1..=100);
 }
 
 /// Validates a node selector.
@@ -212,9 +208,7 @@ pub fn node_selector(
 ) {
     let list = format!("{path}.nodeSelectorTerms");
     if selector.node_selector_terms.is_empty() {
-        causes.harmless(|causes| {
-            causes.required(&list, "must have at least one node selector term");
-        });
+        causes.required(&list, "must have at least one node selector term");
     }
     for (path, term) in indexed(&list, Some(&selector.node_selector_terms)) {
         node_term(causes, &path, term, kind);
@@ -246,20 +240,17 @@ fn node_term(causes: &mut FieldCauses, path: &str, term: &NodeSelectorTerm, kind
     }
     for (path, one) in indexed(&format!("{path}.matchFields"), term.match_fields.as_ref()) {
         causes.one_of(format!("{path}.key"), Some(&one.key), &["metadata.name"]);
-        let is_known = LabelOperator::parse_for_nodes(&one.operator).is_some();
-        causes.harmless_if(is_known, |causes| {
-            causes.one_of(
-                format!("{path}.operator"),
-                Some(&one.operator),
-                &["In", "NotIn"],
+        causes.one_of(
+            format!("{path}.operator"),
+            Some(&one.operator),
+            &["In", "NotIn"],
+        );
+        if one.values.as_ref().map_or(0, Vec::len) != 1 {
+            causes.required(
+                format!("{path}.values"),
+                "must be only one value for a node field selector",
             );
-            if one.values.as_ref().map_or(0, Vec::len) != 1 {
-                causes.required(
-                    format!("{path}.values"),
-                    "must be only one value for a node field selector",
-                );
-            }
-        });
+        }
     }
 }
 
@@ -276,13 +267,11 @@ fn pod_affinity(
         terms.push((format!("{path}.podAffinityTerm"), &term.pod_affinity_term));
     }
     for (path, term) in terms {
-        causes.harmless(|causes| {
-            causes.required_name(
-                format!("{path}.topologyKey"),
-                &term.topology_key,
-                kind.node_rule(names::label_key),
-            );
-        });
+        causes.required_name(
+            format!("{path}.topologyKey"),
+            &term.topology_key,
+            kind.node_rule(names::label_key),
+        );
         selector(
             causes,
             &format!("{path}.labelSelector"),
@@ -301,9 +290,7 @@ fn pod_affinity(
             label_keys(causes, &format!("{path}.{field}"), keys.as_ref(), selector);
         }
         for name in term.namespaces.iter().flatten() {
-            causes.harmless(|causes| {
-                causes.name(format!("{path}.namespace"), Some(name), names::dns_label);
-            });
+            causes.name(format!("{path}.namespace"), Some(name), names::dns_label);
         }
     }
 }
@@ -319,29 +306,25 @@ fn label_keys(
         causes.forbidden(path, "requires a labelSelector, which may be empty: {}");
     }
     for (path, key) in indexed(path, keys) {
-        causes.harmless(|causes| causes.name(path, Some(key), names::label_key));
+        causes.name(path, Some(key), names::label_key);
     }
 }
 
 /// Validates a label selector.
 pub fn selector(causes: &mut FieldCauses, path: &str, selector: Option<&LabelSelector>) {
     let Some(selector) = selector else { return };
-    causes.harmless(|causes| {
-        causes.labels(
-            &format!("{path}.matchLabels"),
-            selector.match_labels.as_ref(),
-        );
-    });
+    causes.labels(
+        &format!("{path}.matchLabels"),
+        selector.match_labels.as_ref(),
+    );
     for (path, one) in indexed(
         &format!("{path}.matchExpressions"),
         selector.match_expressions.as_ref(),
     ) {
-        causes.harmless(|causes| {
-            causes.name(format!("{path}.key"), Some(&one.key), names::label_key);
-            for (path, value) in indexed(&format!("{path}.values"), one.values.as_ref()) {
-                causes.name(path, Some(value), names::label_value);
-            }
-        });
+        causes.name(format!("{path}.key"), Some(&one.key), names::label_key);
+        for (path, value) in indexed(&format!("{path}.values"), one.values.as_ref()) {
+            causes.name(path, Some(value), names::label_value);
+        }
         let operator = LabelOperator::parse(&one.operator);
         requirement(
             causes,
@@ -362,7 +345,7 @@ fn requirement(
     use LabelOperator::{DoesNotExist, Exists, Greater, In, Less, NotIn};
     let field = format!("{path}.values");
     let count = values.map_or(0, Vec::len);
-    causes.harmless_if(operator.is_ok(), |causes| match (operator, count) {
+    match (operator, count) {
         (Ok(In | NotIn), 1..) | (Ok(Exists | DoesNotExist), 0) | (Ok(Greater | Less), 1) => {}
         (Ok(In | NotIn), _) => causes.required(
             field,
@@ -381,5 +364,5 @@ fn requirement(
             name,
             "not a valid selector operator",
         ),
-    });
+    }
 }

@@ -25,13 +25,11 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, container: &Contain
             );
         }
         if is_readiness && let Some(seconds) = probe.termination_grace_period_seconds {
-            causes.harmless(|causes| {
-                causes.invalid(
-                    format!("{path}.terminationGracePeriodSeconds"),
-                    seconds,
-                    "must not be set for readinessProbes",
-                );
-            });
+            causes.invalid(
+                format!("{path}.terminationGracePeriodSeconds"),
+                seconds,
+                "must not be set for readinessProbes",
+            );
         }
     }
     let Some(lifecycle) = &container.lifecycle else {
@@ -109,10 +107,8 @@ fn common(causes: &mut FieldCauses, path: &str, probe: &Probe) {
         causes.within(format!("{path}.{field}"), value, 0..=i64::MAX);
     }
     let grace_s = probe.termination_grace_period_seconds;
-    causes.harmless_if(grace_s == Some(0), |causes| {
-        let path = format!("{path}.terminationGracePeriodSeconds");
-        causes.within(path, grace_s, 1..=i64::MAX);
-    });
+    let path = format!("{path}.terminationGracePeriodSeconds");
+    causes.within(path, grace_s, 1..=i64::MAX);
 }
 
 fn hook(causes: &mut FieldCauses, path: &str, hook: &LifecycleHandler, grace_s: i64) {
@@ -181,22 +177,14 @@ fn action(
         &["HTTP", "HTTPS"],
     );
     for header in http.http_headers.iter().flatten() {
-        causes.harmless_if(is_http_token(&header.name), |causes| {
-            let path = format!("{path}.httpGet.httpHeaders");
-            causes.name(path, Some(&header.name), header_name);
-        });
+        let path = format!("{path}.httpGet.httpHeaders");
+        causes.name(path, Some(&header.name), header_name);
     }
 }
 
 fn header_name(name: &str) -> Option<String> {
     let is_valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     (!is_valid).then(|| "a header name consists of letters, digits and '-'".to_owned())
-}
-
-/// HTTP allows more header names than Kubernetes does (RFC 9110 §5.6.2).
-fn is_http_token(name: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
-    !name.is_empty() && name.chars().all(is_allowed)
 }
 
 fn port(causes: &mut FieldCauses, path: String, port: &IntOrString) {

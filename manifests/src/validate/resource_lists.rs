@@ -13,14 +13,7 @@ impl SemanticValidator {
         let keys = list.value.as_object().into_iter().flatten();
         let names: ResourceList = keys.map(|(key, _)| (key, 0)).collect();
         for problem in names.duplicate_names() {
-            let alias = list.field(&problem.key);
-            let own = list.field(canonical(&problem.key)).value;
-            // In a pool's quota, Stoa's name prevails. Elsewhere, admission might check one amount
-            // while the task gets the other.
-            let is_unambiguous =
-                own == alias.value || !own.is_null() && list.path.starts_with("spec.quota.");
-            let violation = FieldError::invalid(alias.path, alias.value, &problem.message);
-            self.report(violation, is_unambiguous);
+            self.invalid(&list.field(&problem.key), &problem.message);
         }
         if amounts.has_revocable() && !list.path.ends_with("quota.limits") {
             let reason = "cannot be requested, reserved or guaranteed; request cpus, and make the task revocable";

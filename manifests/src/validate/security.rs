@@ -10,14 +10,11 @@ use super::volumes;
 /// The valid user and group ids.
 pub const IDS: RangeInclusive<i64> = 0..=i32::MAX as i64;
 
-/// The ids that Linux has. The next one means "unchanged" to `setresuid`.
-const LINUX_IDS: RangeInclusive<i64> = 0..=u32::MAX as i64 - 1;
-
 const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
 pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityContext) {
-    id(causes, format!("{path}.runAsUser"), context.run_as_user);
-    id(causes, format!("{path}.runAsGroup"), context.run_as_group);
+    causes.within(format!("{path}.runAsUser"), context.run_as_user, IDS);
+    causes.within(format!("{path}.runAsGroup"), context.run_as_group, IDS);
     if context.allow_privilege_escalation == Some(false) {
         let mut added = context
             .capabilities
@@ -32,16 +29,11 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityC
         }
         if added.any(|name| name == "CAP_SYS_ADMIN") {
             let text = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            causes.harmless(|causes| causes.invalid(path, context, text));
+            causes.invalid(path, context, text);
         }
     }
     seccomp(causes, path, context.seccomp_profile.as_ref());
     app_armor(causes, path, context.app_armor_profile.as_ref());
-}
-
-fn id(causes: &mut FieldCauses, path: String, id: Option<i64>) {
-    let is_usable = id.is_some_and(|id| LINUX_IDS.contains(&id));
-    causes.harmless_if(is_usable, |causes| causes.within(path, id, IDS));
 }
 
 /// Validates the seccomp profile of the security context at `path`.
@@ -60,7 +52,7 @@ pub fn seccomp(causes: &mut FieldCauses, path: &str, profile: Option<&SeccompPro
         ("Localhost", Some(file)) => causes.name(file_path, Some(file), volumes::relative_path),
         (_, Some(file)) => {
             let text = "can only be set when seccomp type is Localhost";
-            causes.harmless(|causes| causes.invalid(file_path, file, text));
+            causes.invalid(file_path, file, text);
         }
         (_, None) => {}
     }

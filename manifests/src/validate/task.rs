@@ -134,10 +134,9 @@ impl SemanticValidator {
         let limit_amounts = self.resources(&limits);
         let reason = "ports cannot have a limit; request them in resources";
         self.forbid_ports(&limits, reason);
-        for (name, gpus) in limits.fields().filter(|(name, _)| canonical(name) == GPUS) {
+        for (_, gpus) in limits.fields().filter(|(name, _)| canonical(name) == GPUS) {
             let reason = "gpus cannot have a limit; request them in resources";
-            // The limit has no effect. Release 0.1.0 rejected it only under Stoa's own name.
-            self.report(FieldError::forbidden(gpus.path, reason), name != GPUS);
+            FieldError::forbidden(gpus.path, reason).add_to(&mut self.errors);
         }
         if let Some(requested) = requested
             && let Some(limit_amounts) = limit_amounts

@@ -1,7 +1,7 @@
 //! One row per rule: the kind, a patch for a valid object, and the expected messages.
 
-mod compatibility;
 mod pods;
+mod shared_rules;
 
 use super::*;
 use serde_json::json;

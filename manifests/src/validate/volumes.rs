@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{
 
 use super::container::{EnclosingSpec, PULL_POLICIES};
 use super::{SpecKind, env};
+use crate::names;
 use crate::resources::Milli;
 use crate::validate::causes::{FieldCauses, indexed};
-use crate::{csi, names};
 
 const HOST_PATH_TYPES: [&str; 8] = [
     "",
@@ -25,7 +25,7 @@ const HOST_PATH_TYPES: [&str; 8] = [
 ];
 
 /// The fields that a file can have, besides single labels and annotations.
-pub(super) const FILE_FIELDS: [&str; 5] = [
+const FILE_FIELDS: [&str; 5] = [
     "metadata.annotations",
     "metadata.labels",
     "metadata.name",
@@ -68,11 +68,8 @@ pub fn validate(
         causes.required_name(path, &source.claim_name, names::dns_subdomain);
     }
     if let Some(source) = &volume.csi {
-        let can_register = names::label_key(&csi::driver_label(&source.driver)).is_none();
-        causes.harmless_if(can_register, |causes| {
-            causes.required_name(at("csi.driver"), &source.driver, |name| {
-                names::dns_subdomain(&name.to_lowercase())
-            });
+        causes.required_name(at("csi.driver"), &source.driver, |name| {
+            names::dns_subdomain(&name.to_lowercase())
         });
         causes.at_most_bytes(at("csi.driver"), source.driver.len(), 63);
         if let Some(secret) = &source.node_publish_secret_ref {
@@ -192,7 +189,7 @@ fn projected(causes: &mut FieldCauses, path: &str, volume: &ProjectedVolumeSourc
     }
     let mut seen = BTreeSet::new();
     for file in files.into_iter().filter(|file| !seen.insert(*file)) {
-        causes.harmless(|causes| causes.invalid(path, file, "conflicting duplicate paths"));
+        causes.invalid(path, file, "conflicting duplicate paths");
     }
 }
 
@@ -224,12 +221,9 @@ fn downward_files(
             (None, Some(field)) => {
                 env::resource_field_ref(causes, &format!("{path}.resourceFieldRef"), field, kind)
             }
-            (Some(field), Some(_)) => {
+            (Some(_), Some(_)) => {
                 let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
-                causes.harmless(|causes| causes.invalid(path, "resource", text));
-                if kind == SpecKind::Task {
-                    env::field_ref(causes, &format!("{path}.fieldRef"), field, &FILE_FIELDS);
-                }
+                causes.invalid(path, "resource", text);
             }
             (None, None) => {
                 causes.required(path, "one of fieldRef and resourceFieldRef is required")

@@ -27,12 +27,12 @@ use manifests::kinds::{
     TaskSpec, TaskStatus, VolumeSpec, VolumeStatus,
 };
 use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL, admission};
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
 
 pub use self::dynamic::{connect, delete, subresource};
 use self::step::AdmittedWrites::{All, Create, Object};
 use self::step::{AdmissionStep, CONFIGURED, step};
-use super::{update, validation};
+use super::{member, update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
@@ -65,7 +65,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[TASKS, GROUPS], Object, spec_change::apply).reads(&[AGENTS, FRAMEWORKS, POOLS]),
     step(&[TASKS, GROUPS], Object, dependencies::reset_conditions).reads_in_any_order(WORK),
     // The schema and the strategy. The plugins after this step get a valid object.
-    step(ANY, All, validate),
+    step(ANY, All, validate).reads_in_any_order(&[GROUPS]),
     step(&[TASKS], All, decodable::check::<TaskSpec, TaskStatus>),
     step(
         &[GROUPS],
@@ -112,7 +112,6 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[TASKS, GROUPS], Object, variables::check_tasks),
     step(&[PODS], All, variables::check_pod),
     step(&[GROUPS], Object, namespace_uid::check_group),
-    step(&[PODS], Create, namespace_uid::check_pod),
     step(&[NAMESPACES], All, pods_only::check_namespace).reads_in_any_order(&[TASKS]),
     step(POOL_USERS, All, pool_access::check_use).reads(&[POOLS]),
     step(&[RESERVATIONS], All, pool_access::check_reservation_sources)
@@ -350,9 +349,12 @@ fn mutate_dynamically(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
 }
 
 fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let warnings = validation::check(&request.write.resource, &request.object, request.old)?;
-    request.warnings.extend(warnings);
-    Ok(())
+    let resource = &request.write.resource;
+    let mut causes = validation::new_causes(resource, &request.object, request.old);
+    if !causes.is_empty() {
+        StatusCause::retain_new(&mut causes, &member::entry_errors(request));
+    }
+    resource.reject_invalid(&request.object, causes)
 }
 
 #[cfg(test)]

@@ -1,12 +1,17 @@
-//! Rewrites a Task from its entry in a TaskGroup. Only the controllers do this, in a transaction.
+//! Writes a Task from its entry in a TaskGroup. Only the controllers do this, in a transaction.
 
-use manifests::kinds::group;
+use manifests::kinds::{GROUP, GroupMember, TaskGroup, group};
+use manifests::validate::validate;
 use objects::body::ParsedBody;
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
+use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, update, validation, versions};
+use crate::field::field;
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::TaskFields;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Replaces the task's spec. The body has the entry as `spec`, and preconditions as `metadata`.
@@ -28,4 +33,71 @@ pub(super) fn rewrite(
         write.validation,
     )?;
     update::replace(staged, write, &old, new, warnings, context)
+}
+
+/// Returns the errors of the stored entry from which the controllers write a member, and none for
+/// any other write. A member may have them, or a group that outlives a stricter rule could not run.
+pub(super) fn entry_errors(request: &AdmissionAttributes<'_>) -> Vec<StatusCause> {
+    if !request.write.is_task() || !request.context.user.is_system() {
+        return Vec::new();
+    }
+    let errors = stored_entry(request).map(|entry| validate("Task", &entry));
+    errors
+        .into_iter()
+        .flatten()
+        .map(StatusCause::from)
+        .collect()
+}
+
+fn stored_entry(request: &AdmissionAttributes<'_>) -> Option<Value> {
+    let task: &Value = &request.object;
+    let group = TaskFields::of(task).spec.group?;
+    let name = metadata::text(task, "name")
+        .strip_prefix(group)?
+        .strip_prefix('-')?;
+    let namespace = request.write.namespace.as_deref();
+    let key = keys::object(GROUP, "taskgroups", namespace, group);
+    let stored: Value = request.staged.peek(&key)?;
+    let mut entries = field!(TaskGroup, spec.tasks).items(&stored).iter();
+    entries
+        .find(|entry| field!(GroupMember, name).text(entry) == Some(name))
+        .cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use objects::user::User;
+    use serde_json::json;
+
+    use super::*;
+    use crate::verbs::admit::fixture::{AdmissionFixture, object};
+
+    #[test]
+    fn the_member_of_a_stored_group_may_have_the_errors_of_its_entry() {
+        let spec = |effect: &str| json!({"command": ["id"], "tolerations": [{"effect": effect}]});
+        let member = |effect: &str| {
+            let mut task = object("Task", spec(effect));
+            task["metadata"]["name"] = json!("x-a");
+            task["spec"]["framework"] = json!("f");
+            task["spec"]["group"] = json!("x");
+            task
+        };
+        let entries = json!([{"name": "a", "spec": {"command": ["id"]}}]);
+        let valid = object("TaskGroup", json!({"framework": "f", "tasks": entries}));
+        let mut fixture = AdmissionFixture::new();
+        fixture.create(&valid).unwrap();
+        let mut stored = fixture.list("TaskGroup").remove(0);
+        stored["spec"]["tasks"][0]["spec"] = spec("NoSchedule");
+        let planted = fixture.plan(|staged, _| {
+            staged.put(&keys::object(GROUP, "taskgroups", Some("n"), "x"), stored);
+            Ok(Vec::new())
+        });
+        planted.unwrap();
+
+        assert!(fixture.create(&member("NoSchedule")).is_err());
+        fixture.user = User::controllers();
+        let refusal = fixture.create(&member("Never")).unwrap_err();
+        assert!(refusal.contains("Unsupported value"), "{refusal}");
+        fixture.create(&member("NoSchedule")).unwrap();
+    }
 }

@@ -87,19 +87,10 @@ async fn mistakes_are_reported() {
         let strict = accept(&fixture, body, "fieldValidation=Strict").await;
         assert_eq!(strict.unwrap_err().code(), 400);
     }
-    for (spec, expected) in [
-        (
-            json!({"resources": {"mem": 128}}),
-            "tasks[0]: spec.resources.mem: 128 is 128 bytes",
-        ),
-        (
-            json!({"tolerations": [{"effect": "NoSchedule"}]}),
-            "tasks[0]: spec.tolerations[0].operator: ",
-        ),
-    ] {
-        let warnings = accept(&fixture, launch(spec), "").await.unwrap();
-        assert!(warnings.concat().starts_with(expected), "{warnings:?}");
-    }
+    let small = launch(json!({"resources": {"mem": 128}}));
+    let warnings = accept(&fixture, small, "").await.unwrap();
+    let expected = "tasks[0]: spec.resources.mem: 128 is 128 bytes";
+    assert!(warnings.concat().starts_with(expected), "{warnings:?}");
     let mut both = launch(json!({}));
     both["tasks"][0]["name"] = "x".into();
     fixture.create("tasks", task("x")).await.unwrap();

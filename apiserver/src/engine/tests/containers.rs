@@ -77,16 +77,6 @@ async fn errors(fixture: &EngineFixture, plural: &str, spec: &Value) -> BTreeSet
         .collect()
 }
 
-/// Returns the violations for which a Task gets only a warning, in the form of [`errors`].
-fn harmless_violations(spec: &Value) -> Vec<String> {
-    let warnings = manifests::validate::compatibility_warnings("Task", &json!({"spec": spec}));
-    let plain = |text: &String| {
-        text.trim_end_matches(" (accepted for compatibility)")
-            .replace("[0]", "")
-    };
-    warnings.iter().map(plain).collect()
-}
-
 /// `PROPTEST_CASES` sets the number of combinations that follow the single patches.
 #[tokio::test]
 async fn a_container_has_the_same_errors_in_a_task_and_in_a_pod() {
@@ -117,13 +107,7 @@ async fn a_container_has_the_same_errors_in_a_task_and_in_a_pod() {
             &mut spec,
             &json!({"framework": "f", "network": {"mode": "Bridge"}}),
         );
-        let mut of_task = errors(&fixture, "tasks", &spec).await;
-        of_task.extend(harmless_violations(&spec));
-        // A Task also has the errors within the probes and hooks that a Pod may not have at all.
-        if of_pod.iter().any(|it| it.contains("for init containers")) {
-            let is_within = |it: &str| it.contains("Probe") || it.contains("lifecycle.");
-            of_task.retain(|it| of_pod.contains(it) || !is_within(it));
-        }
+        let of_task = errors(&fixture, "tasks", &spec).await;
         assert_eq!(of_task, of_pod, "{spec}");
         verdicts.insert(of_pod.is_empty());
     }
@@ -148,7 +132,8 @@ async fn a_stored_task_that_is_now_invalid_runs_and_can_be_deleted() {
         .remove("resourceVersion");
     stored["spec"]["initContainers"] = init(-1);
     stored["spec"]["restartPolicy"] = json!("OnFailure");
-    assert_eq!(errors(&fixture, "tasks", &stored["spec"]).await.len(), 2);
+    stored["spec"]["tolerations"] = json!([{"effect": "NoSchedule"}]);
+    assert_eq!(errors(&fixture, "tasks", &stored["spec"]).await.len(), 3);
     let key = keys::object("stoa.dev", "tasks", Some("default"), "old");
     let ops = vec![TxnOp::Put {
         key,

@@ -98,8 +98,8 @@ async fn two_names_of_one_resource_are_rejected() {
             json!({"quota": {"limits": {other: 1, "nvidia.com/gpu": 2}}}),
         )
     };
-    let refused = fixture.create("resourcepools", pool("amd.com/gpu")).await;
-    assert!(refused.unwrap_err().message().contains("is an alias of"));
-    let (_, warnings) = fixture.create_warned("resourcepools", pool("gpus")).await;
-    assert!(warnings[0].contains("is an alias of"), "{warnings:?}");
+    for other in ["amd.com/gpu", "gpus"] {
+        let refused = fixture.create("resourcepools", pool(other)).await;
+        assert!(refused.unwrap_err().message().contains("is an alias of"));
+    }
 }

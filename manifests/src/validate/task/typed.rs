@@ -11,7 +11,7 @@ use crate::kinds::TaskSpec;
 use crate::schema::{FieldError, FieldErrorReason};
 use crate::validate::causes::FieldCauses;
 use crate::validate::container::{self, ContainerList, EnclosingSpec};
-use crate::validate::{RuleViolations, SemanticValidator, SpecKind, ValueAtPath, placement};
+use crate::validate::{SemanticValidator, SpecKind, ValueAtPath, placement};
 
 /// Fields that the typed rules do not read. They are not decoded, so that an error in one of them,
 /// such as a malformed duration, hides no other.
@@ -59,9 +59,7 @@ impl SemanticValidator {
                 return self.undecodable.push(error);
             }
         };
-        let found = validate(spec, &task);
-        self.errors.extend(found.errors);
-        self.harmless.extend(found.harmless);
+        self.errors.extend(validate(spec, &task));
         self.forbid_nul(&ValueAtPath {
             path: spec.path.clone(),
             value: &typed,
@@ -86,11 +84,11 @@ impl SemanticValidator {
     }
 }
 
-fn validate(spec: &ValueAtPath<'_>, task: &TaskSpec) -> RuleViolations {
+fn validate(spec: &ValueAtPath<'_>, task: &TaskSpec) -> Vec<FieldError> {
     let path = spec.path.as_str();
     let kind = SpecKind::Task;
-    let mut shared = FieldCauses::lenient();
-    let mut own = FieldCauses::lenient();
+    let mut shared = FieldCauses::default();
+    let mut own = FieldCauses::default();
     let top_level = process::top_level_container(task);
     let mut all = vec![(ContainerList::Main, path.to_owned(), &top_level)];
     all.extend(ContainerList::Main.items(path, &task.containers));
@@ -127,10 +125,7 @@ fn validate(spec: &ValueAtPath<'_>, task: &TaskSpec) -> RuleViolations {
     network::validate(&mut own, path, task, &all);
     users::validate(&mut own, path, task, processes);
     storage::mount_paths(&mut own, processes);
-    RuleViolations {
-        harmless: [shared.take_warnings(), own.take_warnings()].concat(),
-        errors: one_error_per_field(shared.into(), own.into()),
-    }
+    one_error_per_field(shared.into(), own.into())
 }
 
 /// Adds the errors of a Task's own rules for the fields that the shared rules accept.

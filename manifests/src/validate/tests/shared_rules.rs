@@ -1,14 +1,13 @@
-//! Input that release 0.1.0 accepted: a warning if it is harmless, and otherwise an error.
+//! The rules of a Pod also hold for a Task, and for the members of a TaskGroup.
 
 use serde_json::{Value, json};
 
-use super::{merge, valid_object};
+use super::{error_messages, merge};
 use crate::decode::parse_value;
 use crate::validate::placement::PREFERRED;
-use crate::validate::{compatibility_warnings, validate};
 
-/// Each row has a place, which [`task_spec`] knows, and a value with one violation.
-const HARMLESS: &str = "
+/// Each row has a place, which [`task_spec`] knows, and a value that breaks a rule.
+const INVALID: &str = r#"
 spec {tolerations: [{effect: NoSchedule}]}
 spec {tolerations: [{key: a, operator: Exists, value: b}]}
 spec {tolerations: [{key: a, effect: NoSchedule, tolerationSeconds: 1}]}
@@ -38,24 +37,15 @@ env {resourceFieldRef: {resource: limits.example.com/fpga}}
 env {resourceFieldRef: {resource: limits.cpu, divisor: 100m}}
 file {path: p, fieldRef: {fieldPath: spec.nodeName}}
 file {path: p, fieldRef: {fieldPath: metadata.name}, resourceFieldRef: {resource: limits.cpu}}
-";
-
-/// Their neighbours that are unsafe or ambiguous, or with which no task has ever run.
-const REJECTED: &str = r#"
 spec {tolerations: [{key: a, operator: Near}]}
-spec {limits: {amd.com/gpu: 1, gpus: 1}}
 spec {resources: {gpus: 2, nvidia.com/gpu: 1}}
 spec {resources: {nvidia.com/gpu: 0.5}}
-spec {readinessProbe: {tcpSocket: {port: 1}, terminationGracePeriodSeconds: -1}}
 spec {livenessProbe: {httpGet: {port: 1, httpHeaders: [{name: "a:", value: b}]}}}
 spec {envFrom: [{configMapRef: {name: My_Map}}]}
 spec {envFrom: [{configMapRef: {name: ../c, optional: true}}]}
 node {weight: 0, preference: {}}
-node {weight: 1, preference: {matchFields: [{key: metadata.name, operator: Near, values: [a]}]}}
 node {weight: 1, preference: {matchExpressions: [{key: a, operator: Near}]}}
-init {securityContext: {runAsUser: 4294967295}}
 init {securityContext: {runAsGroup: -1}}
-init {livenessProbe: {tcpSocket: {port: 1, host: example.org}}}
 env {fieldRef: {apiVersion: v2, fieldPath: spec.bogus}}
 env {resourceFieldRef: {resource: cpu}}
 env {resourceFieldRef: {resource: limits.cpu, divisor: much}}
@@ -82,29 +72,23 @@ fn task_spec(row: &str) -> Value {
 }
 
 #[track_caller]
-fn assert_warns(kind: &str, spec: &Value, path: &str) {
-    let mut object = valid_object(kind);
-    merge(&mut object["spec"], spec);
-    assert_eq!(validate(kind, &object), [], "{spec}");
-    let warnings = compatibility_warnings(kind, &object);
-    assert_eq!(warnings.len(), 1, "{spec}: {warnings:?}");
-    assert!(warnings[0].starts_with(path), "{warnings:?}");
+fn assert_rejected(kind: &str, spec: &Value, path: &str) {
+    let errors = error_messages(kind, &json!({"spec": spec}));
+    assert!(!errors.is_empty(), "{spec}");
+    assert!(errors[0].starts_with(path), "{errors:?}");
 }
 
 #[test]
-fn harmless_violations_are_warnings() {
-    for spec in HARMLESS.trim().lines().map(task_spec) {
-        assert_warns("Task", &spec, "spec.");
+fn a_task_and_a_member_are_rejected_like_a_pod() {
+    for spec in INVALID.trim().lines().map(task_spec) {
+        assert_rejected("Task", &spec, "spec.");
         let group = json!({"tasks": [{"name": "a", "spec": spec}]});
-        assert_warns("TaskGroup", &group, "spec.tasks[0].spec.");
+        assert_rejected("TaskGroup", &group, "spec.tasks[0].spec.");
     }
-    let demand = json!({"demand": {"suppressed": true}});
-    assert_warns("Framework", &demand, "spec.demand: ");
 }
 
 #[test]
-fn other_violations_stay_errors() {
-    for spec in REJECTED.trim().lines().map(task_spec) {
-        assert_ne!(validate("Task", &json!({"spec": spec})), [], "{spec}");
-    }
+fn a_built_in_framework_cannot_suppress_offers() {
+    let spec = json!({"demand": {"suppressed": true}});
+    assert_rejected("Framework", &spec, "spec.demand: ");
 }
