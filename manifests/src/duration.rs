@@ -1,8 +1,10 @@
-//! `Span`: a human-readable duration such as `30s`, `1h30m`, `1.5h`, `500ms` or `1w2d`.
+//! `Span`: a human-readable duration such as `30s`, `1h30m`, `1.5h`, `500ms`, `90min` or `01:30:00`.
+//!
+//! Flags, fields and annotations have this one grammar.
 
 mod arithmetic;
-mod flag;
 mod go;
+mod notation;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -15,6 +17,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[doc(hidden)]
 pub use self::go::parse_go_duration;
+#[doc(hidden)]
+pub use self::notation::{normalize_fields, normalize_text};
 
 /// A non-negative duration in whole milliseconds, written as `1h30m` or as a number of seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +34,8 @@ const UNITS: [(&str, u64); 6] = [
     ("ms", 1),
 ];
 
-/// The pattern in the schema. The parser also checks the order and size of the parts.
+/// The pattern in the schema, which applies after [`normalize_fields`]. The parser also checks the
+/// order and size of the parts.
 const PATTERN: &str = r"^([0-9]+([.][0-9]+)?(ms|w|d|h|m|s))+$";
 
 impl Span {
@@ -68,18 +73,6 @@ impl Span {
         Self(hours.saturating_mul(3_600_000))
     }
 
-    /// Parses the value of a field or an annotation. Earlier releases must be able to read what is
-    /// stored, so it has fewer notations than a flag.
-    ///
-    /// # Errors
-    /// The text is not numbers with the units `w`, `d`, `h`, `m`, `s` and `ms`, in this order.
-    pub fn parse_field(text: &str) -> Result<Self, SpanError> {
-        parse(text).map(Self).map_err(|reason| SpanError {
-            text: text.to_owned(),
-            reason,
-        })
-    }
-
     /// Returns the span in milliseconds.
     #[inline]
     #[must_use]
@@ -111,12 +104,11 @@ pub struct SpanError {
     reason: &'static str,
 }
 
-/// Parses the value of a flag, which may also be `01:30:00`, `2-00:00:00`, `90min` or `1h 30m`.
 impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        let ms = flag::to_field_notation(text).and_then(|text| parse(&text));
+        let ms = notation::with_short_units(text).and_then(|text| parse(&text));
         ms.map(Self).map_err(|reason| SpanError {
             text: text.to_owned(),
             reason,
@@ -225,7 +217,7 @@ impl Visitor<'_> for SpanVisitor {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Span, E> {
-        Span::parse_field(text).map_err(E::custom)
+        text.parse().map_err(E::custom)
     }
 
     fn visit_u64<E: de::Error>(self, seconds: u64) -> Result<Span, E> {
@@ -300,7 +292,6 @@ mod tests {
             ("1.2.3h", "a fraction is written as in 1.5h"),
             ("0.5ms", "it is finer than a millisecond"),
             ("0.12345678901s", "it is finer than a millisecond"),
-            ("3 s", "a unit (w, d, h, m, s or ms) is missing"),
             ("5y", "the units are w, d, h, m, s and ms"),
             (
                 "1m1h",
@@ -314,7 +305,7 @@ mod tests {
             ("9999999999999999999w", "it is too long"),
         ];
         for (text, reason) in table {
-            let error = Span::parse_field(text).unwrap_err();
+            let error = text.parse::<Span>().unwrap_err();
             assert_eq!(error.reason, reason, "{text}");
         }
     }

@@ -52,7 +52,7 @@ fn parse_number(column: &Column, text: &str) -> Option<f64> {
         };
         Some(sign * text.parse::<Timestamp>().ok()?.as_duration().as_secs_f64())
     } else if is_duration {
-        Some(Span::parse_field(text).ok()?.ms() as f64)
+        Some(text.parse::<Span>().ok()?.ms() as f64)
     } else if text.starts_with(|first: char| first.is_ascii_digit()) {
         Some(text.parse::<Milli>().ok()?.get() as f64 / 1_000.0)
     } else {

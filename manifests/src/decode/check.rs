@@ -45,6 +45,7 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
         ..document.problem(path, unknown_field_message(schema, path))
     }));
     let mut object = document.object.clone();
+    crate::duration::normalize_fields(schema, &mut object);
     schema::apply_defaults(schema, &mut object);
     let errors = validate::validate_with_schema(schema, kind, &object);
     problems.extend(

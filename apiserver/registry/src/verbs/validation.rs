@@ -2,7 +2,7 @@
 //! defaults, and validates it. The result depends only on the body and the resource. `admit.rs`
 //! adds admission.
 
-use std::collections::HashSet;
+mod durations;
 
 use manifests::value_budget::PROBLEMS_MAX;
 use manifests::{schema, validate};
@@ -38,6 +38,7 @@ pub fn decode(
     (kinds::strategy(resource.id()).default_by_name)(&mut object);
     unknown.extend(prune_and_default(resource, &mut object));
     normalize_numbers(resource, &mut object);
+    durations::normalize(resource, &mut object);
     resource.to_stored(&mut object);
     let kind = (&*resource.kind, &*resource.version);
     let warnings = report_fields(kind, &unknown, &input.duplicates, validation)?;
@@ -150,7 +151,7 @@ fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<S
     unknown
 }
 
-/// Validates an object that will replace `old`, which is `None` for a new object. Returns warnings.
+/// Validates an object that will replace `old`, which is `None` for a new object.
 ///
 /// # Errors
 /// 422 with all validation errors, except those that the old object already has.
@@ -158,21 +159,41 @@ pub fn check(
     resource: &ResourceDescriptor,
     object: &DraftObject,
     old: Option<&Value>,
-) -> Result<Vec<String>, StatusError> {
+) -> Result<(), StatusError> {
+    resource.reject_invalid(object, new_causes(resource, object, old))
+}
+
+/// Returns the errors for which [`check`] rejects an object: those that `old` does not have.
+///
+/// This is Kubernetes' validation ratcheting, for every kind. Rules and schemas can become stricter
+/// while an object is stored. It must still be bound, report its status, be killed and lose its
+/// finalizers, and whoever writes that cannot repair the rest.
+pub(super) fn new_causes(
+    resource: &ResourceDescriptor,
+    object: &DraftObject,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
+    let mut causes = all_causes(resource, object, old);
+    if !causes.is_empty()
+        && let Some(old) = old
+    {
+        // Checked as a new object, it breaks no rule about changes, so those are never waived.
+        let known = all_causes(resource, &old.clone().into(), None);
+        StatusCause::retain_new(&mut causes, &known);
+    }
+    causes
+}
+
+fn all_causes(
+    resource: &ResourceDescriptor,
+    object: &DraftObject,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
     let strategy = kinds::strategy(resource.id());
     let mut causes = metadata::problems(object, old, strategy.name_rule);
-    let mut warnings = Vec::new();
-    let mut found = schema_errors(resource.stored(), object, old, &mut warnings);
-    if !found.is_empty() {
-        let known = old.map_or(Vec::new(), |old| {
-            schema_errors(resource.stored(), old, None, &mut Vec::new())
-        });
-        StatusCause::retain_new(&mut found, &known);
-        causes.extend(found);
-    }
+    causes.extend(schema_errors(resource.stored(), object, old));
     causes.extend((strategy.validate)(resource, object, old));
-    resource.reject_invalid(object, causes)?;
-    Ok(warnings)
+    causes
 }
 
 /// Validates a review object, which is never stored. Name and labels are ignored. Missing fields
@@ -181,7 +202,7 @@ pub fn check(
 /// # Errors
 /// 422 with all validation errors.
 pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(), StatusError> {
-    let mut causes = schema_errors(resource, object, None, &mut Vec::new());
+    let mut causes = schema_errors(resource, object, None);
     causes.retain(|cause| cause.reason != "FieldValueRequired");
     if causes.is_empty() {
         return Ok(());
@@ -191,13 +212,11 @@ pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(),
     Err(StatusError::invalid(group, kind, "", causes))
 }
 
-/// Checks the schema and, for our kinds, values that must be parsed. CEL rules run only if types
-/// and required fields are right.
+/// Checks the schema, the CEL rules and, for our kinds, values that must be parsed.
 fn schema_errors(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,
-    warnings: &mut Vec<String>,
 ) -> Vec<StatusCause> {
     let Some(schema) = resource.schema() else {
         return Vec::new();
@@ -205,51 +224,32 @@ fn schema_errors(
     let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
         status_errors(resource, schema, object)
     } else if is_stoa_kind(resource) {
-        let violations = validate::violations_with_schema(schema, &resource.kind, object);
-        warnings.extend(violations.warnings());
-        new_errors(violations.errors, &resource.kind, old)
+        validate::validate_with_schema(schema, &resource.kind, object)
     } else {
         schema::validate(schema, object)
     };
-    if found.is_empty()
-        || !is_stoa_kind(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
-    {
-        // Our transition rules hold for an unchanged value, so most status updates need none of them.
-        let own = resource.rules().filter(|rules| {
-            !is_stoa_kind(resource) || old.is_none_or(|old| rules.reads_change(object, old))
-        });
-        let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
-        return found
-            .into_iter()
-            .map(StatusCause::from)
-            .chain(broken)
-            .collect();
-    }
-    let unchecked = (resource.rules().is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
-    found
-        .into_iter()
-        .map(StatusCause::from)
-        .chain(unchecked)
-        .collect()
-}
 
-/// Returns the errors of one of our objects that its stored version does not have (ratcheting).
-/// Earlier releases accepted containers and placement rules that are now rejected, and such a task
-/// must still be bound, retried and killed.
-fn new_errors(
-    mut errors: Vec<schema::FieldError>,
-    kind: &str,
-    old: Option<&Value>,
-) -> Vec<schema::FieldError> {
-    if !errors.is_empty()
-        && let Some(old) = old
-    {
-        let truncation = schema::FieldError::truncation().message;
-        let known = validate::validate(kind, old).into_iter();
-        let known: HashSet<_> = known.filter(|error| error.message != truncation).collect();
-        errors.retain(|error| !known.contains(error));
+    let is_blocked = found.iter().any(|error| error.reason.blocks_cel_rules());
+    let mut causes: Vec<StatusCause> = found.into_iter().map(StatusCause::from).collect();
+    let Some(rules) = resource.rules() else {
+        return causes;
+    };
+    if is_stoa_kind(resource) {
+        let is_due = match old {
+            // The errors above may be waived, and must not make an immutable field mutable. Most
+            // status updates change nothing that a rule reads.
+            Some(old) => rules.reads_change(object, old),
+            None => causes.is_empty(),
+        };
+        if is_due {
+            causes.extend(rules.check(object, old));
+        }
+    } else if is_blocked {
+        causes.push(rules_not_checked());
+    } else {
+        causes.extend(rules.check(object, old));
     }
-    errors
+    causes
 }
 
 /// The message that rules were not evaluated.
@@ -310,23 +310,4 @@ pub(crate) fn differs_beyond_status(
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn an_invalid_stored_rule_does_not_block_other_changes() {
-        let task = |max_skew: i32, killed: bool| {
-            let spread = json!([{ "maxSkew": max_skew, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule" }]);
-            json!({ "spec": { "framework": "f", "command": ["true"], "killed": killed, "topologySpreadConstraints": spread } })
-        };
-        let count =
-            |new: &Value, old| new_errors(validate::validate("Task", new), "Task", old).len();
-        let valid = task(1, false);
-        let invalid = task(0, false);
-        assert_eq!(count(&invalid, None), 1);
-        assert_eq!(count(&invalid, Some(&valid)), 1);
-        assert_eq!(count(&task(0, true), Some(&invalid)), 0);
-    }
-}
+mod tests;

@@ -117,7 +117,7 @@ impl PodAnnotations {
             }
             Self::EXPECTED_DURATION => {
                 self.expected_duration =
-                    Some(Span::parse_field(text).map_err(|error| error.to_string())?)
+                    Some(text.parse::<Span>().map_err(|error| error.to_string())?)
             }
             PodSettings::JOB_DEADLINE_ANNOTATION => {
                 self.job_deadline = Some(text.parse::<Span>().map_err(|error| error.to_string())?)

@@ -1,6 +1,11 @@
-//! The notations that only flags take: Slurm's `[DAYS-]HH:MM:SS`, and units as words.
+//! The long notations of a duration: Slurm's `[DAYS-]HH:MM:SS`, and units as words.
+//!
+//! Objects are stored without them, so that a program that reads an object needs to know only numbers
+//! with short units.
 
-use super::split;
+use serde_json::Value;
+
+use super::{PATTERN, Span, parse, split};
 
 /// Each unit, and its other names.
 const UNIT_NAMES: [(&str, &[&str]); 5] = [
@@ -16,8 +21,38 @@ const AMBIGUOUS: &str =
 
 const MALFORMED: &str = "a time with colons is written as in 01:30:00 or 2-00:00:00";
 
-/// Rewrites a duration in the notation of fields, whose parser reports the remaining mistakes.
-pub(super) fn to_field_notation(text: &str) -> Result<String, &'static str> {
+/// Applies [`normalize_text`] to each duration that the schema of one of Stoa's kinds describes.
+pub fn normalize_fields(schema: &Value, value: &mut Value) {
+    match value {
+        Value::String(text) if schema["pattern"] == PATTERN => normalize_text(text),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                let own = schema["properties"].get(name);
+                if let Some(own) = own.or_else(|| schema.get("additionalProperties")) {
+                    normalize_fields(own, field);
+                }
+            }
+        }
+        Value::Array(items) => {
+            for item in items {
+                normalize_fields(&schema["items"], item);
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Replaces a duration in a long notation with its canonical form. Any other text stays as written.
+pub fn normalize_text(text: &mut String) {
+    if parse(text).is_err()
+        && let Ok(span) = text.parse::<Span>()
+    {
+        *text = span.to_string();
+    }
+}
+
+/// Rewrites a duration as numbers with short units, whose parser reports the remaining mistakes.
+pub(super) fn with_short_units(text: &str) -> Result<String, &'static str> {
     if text.contains([':', '-']) && !text.starts_with('-') {
         return from_colons(text);
     }
@@ -58,11 +93,12 @@ fn from_colons(text: &str) -> Result<String, &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-    use crate::duration::Span;
 
     #[test]
-    fn flags_take_more_notations_than_fields() {
+    fn long_notations_are_read_in_flags_and_fields() {
         for (text, expected) in [
             ("01:30:00", "1h30m"),
             ("48:00:05", "2d5s"),
@@ -73,12 +109,23 @@ mod tests {
             ("1.5 hours", "1h30m"),
         ] {
             assert_eq!(text.parse::<Span>().unwrap().to_string(), expected);
-            assert!(Span::parse_field(text).is_err(), "{text}");
+            let field: Span = serde_json::from_value(json!(text)).unwrap();
+            assert_eq!(field.to_string(), expected);
         }
     }
 
     #[test]
-    fn ambiguous_and_malformed_flags_are_refused() {
+    fn only_durations_in_a_long_notation_are_normalized() {
+        let list = json!({"items": {"pattern": PATTERN}});
+        let schema = json!({"properties": {"limits": list, "name": {"type": "string"}}});
+        let mut object = json!({"limits": ["90min", "90m", "soon", 90], "name": "90min"});
+        normalize_fields(&schema, &mut object);
+        let expected = json!({"limits": ["1h30m", "90m", "soon", 90], "name": "90min"});
+        assert_eq!(object, expected);
+    }
+
+    #[test]
+    fn ambiguous_and_malformed_durations_are_refused() {
         assert_eq!("1:30".parse::<Span>().unwrap_err().reason, AMBIGUOUS);
         for text in "90|1 30m|1m s|1M|2-12|2027-01-05|0:60:00|1:2:3:4|::|-1:00:00| ".split('|') {
             assert!(text.parse::<Span>().is_err(), "{text}");
