@@ -1,9 +1,14 @@
 //! Why a task is pending, as structured data. The scheduler computes it and `stoa why` prints it.
 
+mod cause;
+
+use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
+
+pub use self::cause::Cause;
 
 /// Why a task is pending.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -66,67 +71,99 @@ impl Explanation {
 }
 
 /// A group of agents that were rejected for the same reason.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "StoredRefusal", into = "StoredRefusal")]
 pub struct Refused {
     /// Number of agents.
     pub agents: u32,
     /// Up to three of their names.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,
-    /// The category of the reason.
+    /// The reason.
     pub cause: Cause,
     /// Details, e.g. `needs 4 cpus, 1.5 free`.
     pub detail: String,
 }
 
-/// Categories of reasons why a task cannot be placed on an agent.
-// Do not add variants: a server of the previous release could not decode a task with an unknown
-// cause. Use the closest cause for a new reason, and put the rest in the detail text.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    Hash,
-    Serialize,
-    Deserialize,
-    JsonSchema,
-    PartialOrd,
-    Ord,
-)]
-pub enum Cause {
-    /// The framework or its pool does not exist.
-    #[default]
-    NoFramework,
-    /// There are no agents.
-    NoAgents,
-    /// The agent is not ready.
-    AgentNotReady,
-    /// The agent is cordoned.
-    Cordoned,
-    /// The agent's disk is nearly full.
-    DiskPressure,
-    /// A constraint is not satisfied.
-    Constraint,
-    /// The task exceeds the agent's total capacity.
-    TooLarge,
-    /// The resources are in use by other tasks.
-    Insufficient,
-    /// The resources are reserved for another pool.
-    Reserved,
-    /// The resources are held back for another pool's guarantee.
-    Guaranteed,
-    /// The pool has reached its limit.
-    QuotaLimit,
-    /// Other pools come first under fair sharing.
-    FairShare,
-    /// The task is waiting for its retry backoff.
-    Backoff,
-    /// Other tasks of the group do not fit.
-    Group,
-    /// A claim is not bound, or the agent that has a volume cannot take the task.
-    Volume,
+/// A group of agents that were rejected for the same reason.
+// Clients decide by `cause`, and some cannot decode a value that they do not know. So it holds the
+// category, whose values are fixed, and a new reason only adds a value of `exactCause`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct StoredRefusal {
+    /// Number of agents.
+    agents: u32,
+    /// Up to three of their names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    examples: Vec<String>,
+    /// The category of the reason.
+    #[schemars(with = "String")]
+    cause: Cause,
+    /// The reason, if it is more specific than its category.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    exact_cause: Option<Cause>,
+    /// Details, e.g. `needs 4 cpus, 1.5 free`.
+    detail: String,
+}
+
+impl From<Refused> for StoredRefusal {
+    fn from(refused: Refused) -> Self {
+        let category = refused.cause.category();
+        Self {
+            agents: refused.agents,
+            examples: refused.examples,
+            cause: category,
+            exact_cause: (refused.cause != category).then_some(refused.cause),
+            detail: refused.detail,
+        }
+    }
+}
+
+impl From<StoredRefusal> for Refused {
+    fn from(stored: StoredRefusal) -> Self {
+        let known = stored.exact_cause.filter(|cause| *cause != Cause::Unknown);
+        Self {
+            agents: stored.agents,
+            examples: stored.examples,
+            cause: known.unwrap_or(stored.cause),
+            detail: stored.detail,
+        }
+    }
+}
+
+impl JsonSchema for Refused {
+    fn schema_name() -> Cow<'static, str> {
+        "Refused".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        StoredRefusal::json_schema(generator)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn an_exact_cause_is_stored_beside_its_category() {
+        let stored =
+            json!({"agents": 1, "cause": "Constraint", "exactCause": "Taint", "detail": "d"});
+        let refused: Refused = codec::from_value(&stored).unwrap();
+        assert_eq!(refused.cause, Cause::Taint);
+        assert_eq!(json!(refused), stored);
+    }
+
+    #[test]
+    fn an_unknown_cause_does_not_hide_the_explanation() {
+        for (category, expected) in [("Volume", Cause::Volume), ("Tide", Cause::Unknown)] {
+            let stored =
+                json!({"agents": 1, "cause": category, "exactCause": "Ebb", "detail": "d"});
+            let refused: Refused = codec::from_value(&stored).unwrap();
+            assert_eq!(refused.cause, expected);
+        }
+    }
 }

@@ -382,7 +382,10 @@ impl ScanCounts {
     fn record_rejection(&mut self, agent: ClosestAgent, cause: Cause, detail: String) {
         let mut key = (cause, detail);
         if self.reasons.len() >= REASONS_MAX && !self.reasons.contains_key(&key) {
-            key.1 = "is rejected for other, similar reasons".to_owned();
+            key = (
+                cause.category(),
+                "is rejected for other, similar reasons".to_owned(),
+            );
         }
         self.count_agent(agent, key);
     }

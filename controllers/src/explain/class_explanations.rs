@@ -296,11 +296,11 @@ fn next_cyclic<T: Ord + Clone>(set: &BTreeSet<T>, last: Option<&T>) -> Option<T>
     next.or_else(|| set.first()).cloned()
 }
 
-/// Returns the explanation's causes without their details. Each cause is paired with whether it
+/// Returns the categories of the explanation's causes. Each is paired with whether it
 /// applies to at least one agent.
 fn causes(explanation: &Explanation) -> impl Iterator<Item = (Cause, bool)> {
     let rejections = explanation.refusals.iter();
-    rejections.map(|refused| (refused.cause, refused.agents > 0))
+    rejections.map(|refused| (refused.cause.category(), refused.agents > 0))
 }
 
 #[cfg(test)]

@@ -350,7 +350,7 @@ fn add_unknown_start(
         None if input.sees_all_agents() => {
             let remedy = "more agents, or for cordons, reservations or guarantees to be lifted: it would not fit if all tasks ended";
             // More agents do not lift a quota limit, so the limit stays the first thing to wait for.
-            let is_limited = explanation.refusals.first().is_some_and(|first| first.cause == Cause::QuotaLimit);
+            let is_limited = explanation.refusals.first().is_some_and(|first| first.cause.category() == Cause::QuotaLimit);
             explanation.waits_for = Some(match first_remedy {
                 Some(limit) if is_limited => format!("{limit}; then {remedy}"),
                 Some(_) | None => remedy.to_owned(),

@@ -1,6 +1,7 @@
 //! Maps a placement obstacle to its cause and its user-facing text.
 
 use manifests::explain::Cause;
+use manifests::feasibility::Infeasibility;
 
 use crate::allocator::Allocator;
 use crate::ledger::SoftHoldOwner;
@@ -21,77 +22,104 @@ pub(crate) fn describe_obstacle(
     obstacle: &PlacementObstacle,
     agent: &CachedAgent,
 ) -> (Cause, String) {
-    let text_of = || obstacle.message().unwrap_or_default();
-    match obstacle {
-        PlacementObstacle::NotReady => (Cause::AgentNotReady, format!("is {:?}", agent.phase)),
-        PlacementObstacle::DiskPressure => (
-            Cause::DiskPressure,
-            "has a disk that is nearly full".to_owned(),
-        ),
-        PlacementObstacle::Closed => (Cause::Cordoned, describe_closed(agent).to_owned()),
-        _ if obstacle.is_agent_condition() => (Cause::AgentNotReady, text_of()),
-        PlacementObstacle::MaxRunning(_) | PlacementObstacle::BidTooLow(_) => {
-            (Cause::QuotaLimit, text_of())
+    let cause = match obstacle {
+        PlacementObstacle::NotReady => {
+            return (Cause::AgentNotReady, format!("is {:?}", agent.phase));
         }
-        PlacementObstacle::TakesGuarantees => (Cause::Guaranteed, text_of()),
-        PlacementObstacle::Maintenance(_) => (Cause::Cordoned, text_of()),
-        PlacementObstacle::GroupElsewhere => (
-            Cause::Group,
-            "the rest of the group is on another agent".to_owned(),
-        ),
-        PlacementObstacle::MissingVolume(_)
-        | PlacementObstacle::UnreachableClaim(_)
-        | PlacementObstacle::MissingCsiDriver(_) => (Cause::Volume, text_of()),
-        PlacementObstacle::Infeasible(_)
-        | PlacementObstacle::NotOffered(_)
-        | PlacementObstacle::Borrowed(_)
-        | PlacementObstacle::NodePort(_)
-        | PlacementObstacle::MissingGpu(_)
-        | PlacementObstacle::OutsideReservation(_)
-        | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),
-        PlacementObstacle::RefusedReservation => (Cause::Reserved, text_of()),
-        PlacementObstacle::ReservationFull(_)
-        | PlacementObstacle::NoAddress(_)
-        | PlacementObstacle::NoFreeGpu(_)
-        | PlacementObstacle::CsiVolumeLimit(..) => (Cause::Insufficient, text_of()),
-        PlacementObstacle::PortTaken(ports) => (
-            Cause::Insufficient,
-            format!("already has port {ports} in use"),
-        ),
+        PlacementObstacle::DiskPressure => {
+            return (
+                Cause::DiskPressure,
+                "has a disk that is nearly full".to_owned(),
+            );
+        }
+        PlacementObstacle::Closed => return describe_closed(agent),
+        PlacementObstacle::GroupElsewhere => {
+            let text = "the rest of the group is on another agent";
+            return (Cause::Group, text.to_owned());
+        }
+        PlacementObstacle::PortTaken(ports) => {
+            return (Cause::PortTaken, format!("already has port {ports} in use"));
+        }
         PlacementObstacle::Reserved(hold, pool) => {
-            (Cause::Reserved, describe_hold(cache, namespace, hold, pool))
+            return (Cause::Reserved, describe_hold(cache, namespace, hold, pool));
         }
-        PlacementObstacle::Held(SoftHoldOwner::Guarantee(pool)) => (
+        PlacementObstacle::Held(owner) => {
+            return describe_soft_hold(cache, allocator, namespace, owner);
+        }
+        PlacementObstacle::Booked(reservation, start) => {
+            return (
+                Cause::Booked,
+                describe_booking(namespace, reservation, *start),
+            );
+        }
+        PlacementObstacle::TooLarge => return (Cause::TooLarge, "is too small".to_owned()),
+        PlacementObstacle::Insufficient => return (Cause::Insufficient, "is full".to_owned()),
+
+        // The remaining obstacles have a message of their own.
+        PlacementObstacle::Infeasible(unmet) => match unmet {
+            Infeasibility::Constraint(_) => Cause::Constraint,
+            Infeasibility::MissingAbility(_) => Cause::MissingAbility,
+            Infeasibility::NetworkUnavailable(_) => Cause::NetworkUnavailable,
+            Infeasibility::Affinity => Cause::NodeAffinity,
+            Infeasibility::Tainted(_) if obstacle.is_agent_condition() => Cause::AgentPressure,
+            Infeasibility::Tainted(_) => Cause::Taint,
+        },
+        PlacementObstacle::MaxRunning(_) => Cause::MaxRunning,
+        PlacementObstacle::BidTooLow(_) => Cause::BidTooLow,
+        PlacementObstacle::TakesGuarantees => Cause::Guaranteed,
+        PlacementObstacle::Maintenance(_) => Cause::Maintenance,
+        PlacementObstacle::MissingVolume(_) | PlacementObstacle::UnreachableClaim(_) => {
+            Cause::Volume
+        }
+        PlacementObstacle::MissingCsiDriver(_) => Cause::MissingCsiDriver,
+        PlacementObstacle::NotOffered(_) => Cause::NotOffered,
+        PlacementObstacle::Borrowed(_) => Cause::BorrowedAgent,
+        PlacementObstacle::NodePort(_) => Cause::NodePort,
+        PlacementObstacle::MissingGpu(_) => Cause::MissingGpu,
+        PlacementObstacle::OutsideReservation(_) => Cause::OutsideReservation,
+        PlacementObstacle::InterTaskAffinity(_) => Cause::TaskAffinity,
+        PlacementObstacle::RefusedReservation => Cause::RefusedReservation,
+        PlacementObstacle::ReservationFull(_) => Cause::ReservationFull,
+        PlacementObstacle::NoAddress(_) => Cause::NoAddress,
+        PlacementObstacle::NoFreeGpu(_) => Cause::NoFreeGpu,
+        PlacementObstacle::CsiVolumeLimit(..) => Cause::CsiVolumeLimit,
+    };
+    (cause, obstacle.message().unwrap_or_default())
+}
+
+fn describe_closed(agent: &CachedAgent) -> (Cause, String) {
+    let (cause, text) = if agent.ends_at().is_some() {
+        (Cause::HostEnding, "has a host that is about to end")
+    } else if agent.drain.is_some() {
+        (Cause::Draining, "is being drained")
+    } else if agent.member.is_some() && !agent.unschedulable {
+        (Cause::LeavingGroup, "is being removed from its group")
+    } else {
+        (Cause::Cordoned, "is cordoned")
+    };
+    (cause, text.to_owned())
+}
+
+fn describe_soft_hold(
+    cache: &ObjectCache,
+    allocator: &Allocator,
+    namespace: &str,
+    owner: &SoftHoldOwner,
+) -> (Cause, String) {
+    match owner {
+        SoftHoldOwner::Guarantee(pool) => (
             Cause::Guaranteed,
             describe_guarantee(cache, namespace, pool),
         ),
-        PlacementObstacle::Held(SoftHoldOwner::Daemons) => (
-            Cause::Reserved,
+        SoftHoldOwner::Daemons => (
+            Cause::HeldForDaemons,
             "holds capacity for the Pods of DaemonSets".to_owned(),
         ),
-        PlacementObstacle::Held(SoftHoldOwner::Starved(id)) => {
+        SoftHoldOwner::Starved(id) => {
             let mut units = allocator.starvation().units().iter();
             let starved = describe_starved(units.find(|starved| starved.id() == *id), namespace);
-            (Cause::FairShare, format!("holds capacity {starved}"))
+            (Cause::HeldForLargeTask, format!("holds capacity {starved}"))
         }
-        PlacementObstacle::Booked(reservation, start) => (
-            Cause::Reserved,
-            describe_booking(namespace, reservation, *start),
-        ),
-        PlacementObstacle::TooLarge => (Cause::TooLarge, "is too small".to_owned()),
-        PlacementObstacle::Insufficient => (Cause::Insufficient, "is full".to_owned()),
-    }
-}
-
-fn describe_closed(agent: &CachedAgent) -> &'static str {
-    if agent.ends_at().is_some() {
-        "has a host that is about to end"
-    } else if agent.drain.is_some() {
-        "is being drained"
-    } else if agent.member.is_some() && !agent.unschedulable {
-        "is being removed from its group"
-    } else {
-        "is cordoned"
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn exceeds_limit(
         if let Some(cap) = level.max_running.filter(|cap| *cap < unit.running_count()) {
             let text = format!("pool {} runs at most {cap} tasks at a time", level.name);
             let remedy = format!("`maxRunning` of pool {} to be raised", level.name);
-            return Some(never(Cause::QuotaLimit, &text, remedy));
+            return Some(never(Cause::MaxRunning, &text, remedy));
         }
         let mut limits = level.limits.iter();
         let (resource, limit) =
@@ -87,7 +87,7 @@ pub(super) fn exceeds_cluster(
         ),
     };
     Some(never(
-        Cause::TooLarge,
+        Cause::GroupTooLarge,
         &text,
         "more agents, or a smaller group".to_owned(),
     ))
@@ -244,7 +244,7 @@ pub(super) fn explain_limit(
         );
         let remedy = "that task to start and tasks of the pool to end, or the limit to be raised";
         return Some(single_cause(
-            Cause::QuotaLimit,
+            Cause::LimitHeld,
             detail,
             Some(remedy.to_owned()),
         ));
@@ -284,7 +284,7 @@ pub(super) fn explain_quota(cache: &ObjectCache, unit: &SchedulingUnit) -> Optio
         describe_quota(exceeded)
     );
     Some(never(
-        Cause::QuotaLimit,
+        Cause::ResourceQuota,
         &text,
         "that quota to be raised".to_owned(),
     ))
@@ -303,7 +303,7 @@ pub(super) fn explain_count_limit(limit: CountLimit<'_>) -> Explanation {
                 format!("tasks of namespace {namespace} to end")
             };
             let remedy = format!("{release}, or that quota to be raised");
-            single_cause(Cause::QuotaLimit, detail, Some(remedy))
+            single_cause(Cause::ResourceQuota, detail, Some(remedy))
         }
     }
 }
@@ -318,7 +318,7 @@ fn describe_quota(ExceededQuota { quota, entry }: ExceededQuota<'_>) -> String {
 fn explain_cap(pool: &str, cap: usize) -> Explanation {
     let detail = format!("pool {pool} runs at most {cap} tasks at a time");
     let remedy = format!("tasks of pool {pool} to end, or its `maxRunning` to be raised");
-    single_cause(Cause::QuotaLimit, detail, Some(remedy))
+    single_cause(Cause::MaxRunning, detail, Some(remedy))
 }
 
 /// Returns the subject of a sentence about the unit's total request.

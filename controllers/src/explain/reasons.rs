@@ -88,7 +88,7 @@ pub(super) fn explain_preemption(
             format!("{victims} to stop"),
         )
     };
-    Some(single_cause(Cause::Insufficient, text, Some(remedy)))
+    Some(single_cause(Cause::Preempting, text, Some(remedy)))
 }
 
 /// Names the victims of this namespace, and counts the others.
@@ -113,7 +113,7 @@ pub(super) fn precheck(
     let ExplainContext { cache, queue, .. } = view;
     let Some(cached) = cache.queued_framework(framework) else {
         let text = format!("framework {} does not exist", framework.name);
-        return not_found(text);
+        return not_found(Cause::NoFramework, text);
     };
     if !has_pool(cache, cached) {
         let mut pools = cached.all_pools();
@@ -121,7 +121,7 @@ pub(super) fn precheck(
             let text = format!("framework {} is not ready: {denied}", framework.name);
             let remedy = "an administrator to allow the pool, or a framework in another pool";
             return Precheck::explained(single_cause(
-                Cause::NoFramework,
+                Cause::PoolDenied,
                 text,
                 Some(remedy.to_owned()),
             ));
@@ -130,11 +130,11 @@ pub(super) fn precheck(
             "framework {} names pool {}, which does not exist",
             framework.name, cached.pool
         );
-        return not_found(text);
+        return not_found(Cause::NoPool, text);
     }
     let Some(unit) = queue.all_units(cache, framework, class).next() else {
         let text = super::gangs::describe_incomplete(cache, class);
-        return Precheck::explained(single_cause(Cause::Group, text, None));
+        return Precheck::explained(single_cause(Cause::GroupIncomplete, text, None));
     };
     if let Some(error) = unit
         .tasks
@@ -142,7 +142,7 @@ pub(super) fn precheck(
         .find_map(|task| task.request_error.as_ref())
     {
         let text = format!("its resource request is invalid: {error}");
-        return Precheck::explained(single_cause(Cause::TooLarge, text, None));
+        return Precheck::explained(single_cause(Cause::InvalidRequest, text, None));
     }
     if unit
         .tasks
@@ -150,7 +150,7 @@ pub(super) fn precheck(
         .any(|task| task.waiting_launch.is_some() && task.outdated)
     {
         let text = "its spec was changed after its launch, so it is dropped".to_owned();
-        return Precheck::explained(single_cause(Cause::Group, text, None));
+        return Precheck::explained(single_cause(Cause::SpecChanged, text, None));
     }
     if let Some(explanation) = super::quota::explain_quota(cache, &unit) {
         return Precheck::explained(explanation);
@@ -204,11 +204,11 @@ fn prepare_scan(
         {
             let text =
                 "tasks of its group must share an agent, but its scheduler has chosen several";
-            return Precheck::explained(single_cause(Cause::Group, text.to_owned(), None));
+            return Precheck::explained(single_cause(Cause::GroupConflict, text.to_owned(), None));
         }
         let text = "tasks of its group must share an agent, but need the same port";
         return Precheck::explained(never(
-            Cause::Group,
+            Cause::GroupConflict,
             text,
             "other ports, or `placement: Spread`".to_owned(),
         ));
@@ -243,9 +243,9 @@ fn prepare_scan(
     })))
 }
 
-fn not_found(text: String) -> Precheck {
+fn not_found(cause: Cause, text: String) -> Precheck {
     let remedy = Some("it to be created".to_owned());
-    Precheck::explained(single_cause(Cause::NoFramework, text, remedy))
+    Precheck::explained(single_cause(cause, text, remedy))
 }
 
 /// Explains a bid that is below the reserve price of every pool.
@@ -262,7 +262,7 @@ fn bid_too_low(cache: &ObjectCache, framework: &CachedFramework) -> Explanation 
     let prices: Vec<String> = prices.take(EXAMPLES_MAX).collect();
     let text = format!("its bid is too low: {}", prices.join(", "));
     let remedy = "a higher bid (`spec.bid`), or a lower `spec.reservePrice` of the pool";
-    single_cause(Cause::QuotaLimit, text, Some(remedy.to_owned()))
+    single_cause(Cause::BidTooLow, text, Some(remedy.to_owned()))
 }
 
 /// Builds the explanation after all agents have been scanned. `work` is increased by the number of
@@ -331,7 +331,10 @@ fn explain_result(
         }
         return hopeless;
     }
-    let lead = explanation.refusals.first().map(|refused| refused.cause);
+    let lead = explanation
+        .refusals
+        .first()
+        .map(|refused| refused.cause.category());
     if lead == Some(Cause::Insufficient) {
         notes::add_offers(view, &request, &mut explanation);
     }
@@ -372,7 +375,7 @@ fn explain_result(
 fn add_unsuitable_agents(explanation: &mut Explanation, refusals: &[Refused]) {
     let unsuitable = refusals
         .iter()
-        .filter(|refused| refused.cause == Cause::Constraint);
+        .filter(|refused| refused.cause.category() == Cause::Constraint);
     if let Some(first) = unsuitable.clone().next() {
         let agents = notes::list(first.examples.clone());
         explanation

@@ -18,7 +18,11 @@ pub(super) fn explain_reservation(
     let namespace = &task.key.namespace;
     let waits = |problem: &str, waits_for: &str| {
         let text = format!("its reservation {key} {problem}");
-        Some(single_cause(Cause::Reserved, text, Some(waits_for.into())))
+        Some(single_cause(
+            Cause::ReservationUnavailable,
+            text,
+            Some(waits_for.into()),
+        ))
     };
     let other = "another `spec.reservationAffinity`";
 
@@ -65,7 +69,7 @@ pub(super) fn explain_reservation(
             short.have
         );
         let remedy = "a larger reservation, or a smaller request".to_owned();
-        return Some(never(Cause::TooLarge, &text, remedy));
+        return Some(never(Cause::ReservationTooSmall, &text, remedy));
     }
     if !reservation.status.agents.is_empty() {
         return None;

@@ -64,12 +64,16 @@ pub(super) fn summarise(
     };
     Explanation {
         summary: format!("{start}: {}{named}", lead.detail),
-        waits_for: Some(waits_for(lead.cause, closest, wanted, is_gang)),
+        waits_for: Some(waits_for(lead.cause.category(), closest, wanted, is_gang)),
         refusals: found,
         ..Explanation::default()
     }
 }
 
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "`lead` is a category, and most have the same remedy"
+)]
 fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang: bool) -> String {
     let free = format!("{wanted} to become free");
     match closest.map(|closest| closest.remedy) {
@@ -104,16 +108,7 @@ fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang:
             Some((true, false)) | None => "that agent to be uncordoned",
         },
         Cause::DiskPressure => "free space on that disk, or another agent",
-        Cause::NoFramework
-        | Cause::NoAgents
-        | Cause::Constraint
-        | Cause::TooLarge
-        | Cause::Insufficient
-        | Cause::QuotaLimit
-        | Cause::FairShare
-        | Cause::Backoff
-        | Cause::Group
-        | Cause::Volume => return free,
+        _ => return free,
     };
     if is_gang
         || lead == Cause::FairShare

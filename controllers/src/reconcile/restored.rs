@@ -120,7 +120,7 @@ impl RestoreGate {
         let refused = Refused {
             agents: u32::try_from(self.awaited.len()).unwrap_or(u32::MAX),
             examples,
-            cause: Cause::AgentNotReady,
+            cause: Cause::AwaitingReports,
             detail: detail.clone(),
         };
         Some(Explanation {

@@ -101,7 +101,7 @@ fn mentions_reservation(task: &manifests::kinds::Task) -> bool {
         let reserved = explanation
             .refusals
             .iter()
-            .filter(|r| r.cause == Cause::Reserved);
+            .filter(|r| r.cause.category() == Cause::Reserved);
         reserved
             .into_iter()
             .any(|refused| refused.detail.contains("held"))

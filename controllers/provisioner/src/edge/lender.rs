@@ -97,7 +97,7 @@ impl Lender {
             waiting
                 .refusals
                 .iter()
-                .any(|refusal| refusal.cause == Cause::QuotaLimit)
+                .any(|refusal| refusal.cause.category() == Cause::QuotaLimit)
         })
     }
 }
