@@ -185,11 +185,7 @@ pub fn problems(
     check_labels(object, &mut causes);
     check_annotations(object, &mut causes);
     check_owner_references(object, &mut causes);
-    // Unchanged finalizers are not validated, so that values accepted by releases before ba1b961 do
-    // not block updates.
-    if old.is_none_or(|old| finalizers(old) != finalizers(object)) {
-        check_finalizers(&finalizers(object), &mut causes);
-    }
+    check_finalizers(&finalizers(object), &mut causes);
     causes
 }
 

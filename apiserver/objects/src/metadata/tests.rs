@@ -133,9 +133,7 @@ fn owners_and_finalizers() {
 }
 
 #[test]
-fn an_update_may_keep_previously_accepted_finalizers() {
-    let old = json!({"name": "x", "generateName": "X_", "finalizers": ["a b"]});
+fn an_update_does_not_check_the_base_of_a_generated_name() {
+    let old = json!({"name": "x", "generateName": "X_"});
     assert_eq!(errors(&old, Some(&old)), [""; 0]);
-    let new = json!({"name": "x", "finalizers": ["a b", "c"]});
-    assert_eq!(errors(&new, Some(&old)).len(), 1);
 }

@@ -9,7 +9,7 @@ use super::{FieldCauses, ResourceStrategy, id_of, typed};
 pub(super) const BUDGET: ResourceStrategy = ResourceStrategy {
     name_rule: manifests::names::path_segment,
     prepare: |_, object| object.typed::<PodDisruptionBudget>().map(drop),
-    validate: |_, object, old| typed::validate(object, old, validate),
+    validate: |_, object, _| typed::validate(object, validate),
     ..ResourceStrategy::new(id_of::<PodDisruptionBudget>())
 };
 

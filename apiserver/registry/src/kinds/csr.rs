@@ -28,7 +28,7 @@ pub(super) const SIGNING_REQUEST: ResourceStrategy = ResourceStrategy {
     name_rule: names::path_segment,
     prepare,
     prepare_subresource: prepare_status,
-    validate: |_, object, old| typed::validate(object, old, validate),
+    validate: |_, object, _| typed::validate(object, validate),
     cells,
     ..ResourceStrategy::new((GROUP, PLURAL))
 };

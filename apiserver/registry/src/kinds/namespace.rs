@@ -15,7 +15,7 @@ pub(super) const NAMESPACE: ResourceStrategy = ResourceStrategy {
     name_rule: names::dns_label,
     prepare,
     prepare_subresource: prepare,
-    validate: |_, object, old| typed::validate(object, old, validate),
+    validate: |_, object, _| typed::validate(object, validate),
     deletion_problem: |_, write, _| {
         PROTECTED
             .contains(&&*write.name)

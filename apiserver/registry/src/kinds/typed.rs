@@ -42,7 +42,7 @@ impl ResourceStrategy {
         Self {
             prepare: prepare::<T>,
             prepare_subresource: prepare::<T>,
-            validate: |_, object, old| validate(object, old, T::validate),
+            validate: |_, object, _| validate(object, T::validate),
             cells: |object, age| {
                 codec::from_value(object).map_or(Vec::new(), |own: T| own.cells(age))
             },
@@ -70,28 +70,16 @@ pub(super) fn prepare<T: KindStrategy>(
         .reject_invalid(object, StatusCause::all(causes))
 }
 
-/// Validates an object, which `prepare` has decoded. An update may keep the errors of the stored
-/// object, which an earlier release may have accepted.
+/// Validates an object. `prepare` rejects one that does not decode.
 pub(super) fn validate<T: TypedObject>(
     object: &DraftObject,
-    old: Option<&Value>,
     rules: fn(&T, &mut FieldCauses),
 ) -> Vec<StatusCause> {
-    let check = |typed: Option<&T>| -> Vec<StatusCause> {
-        let mut causes = FieldCauses::default();
-        if let Some(typed) = typed {
-            rules(typed, &mut causes);
-        }
-        StatusCause::all(causes)
-    };
-    let mut causes = check(object.typed().ok());
-    if !causes.is_empty()
-        && let Some(old) = old
-    {
-        let known = check(codec::from_value(old).ok().as_ref());
-        StatusCause::retain_new(&mut causes, &known);
+    let mut causes = FieldCauses::default();
+    if let Ok(typed) = object.typed() {
+        rules(typed, &mut causes);
     }
-    causes
+    StatusCause::all(causes)
 }
 
 /// Does to the JSON what decoding and encoding it does in Go.

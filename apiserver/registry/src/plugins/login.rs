@@ -61,8 +61,7 @@ pub(crate) fn warn_of_deletion(request: &mut AdmissionAttributes<'_>) -> Result<
     Ok(())
 }
 
-/// The account of a login that has no uid yet: it was written before its account, or by a release
-/// up to cc235a3.
+/// The account of a login that has no uid yet: it was written before its account.
 #[must_use]
 pub fn unbound_account(secret: &Value) -> Option<&str> {
     let secret = SecretFields::of(secret);

@@ -28,7 +28,7 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     let namespace = request
         .staged
         .read(&keys::object("", "namespaces", None, name));
-    // An earlier release may have stored any value.
+    // Fails closed: only `false` opens a namespace that has the label.
     if namespace.is_none_or(|namespace| matches!(label(&namespace), None | Some("false"))) {
         return Ok(());
     }

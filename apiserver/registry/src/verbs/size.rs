@@ -16,8 +16,8 @@ pub(super) fn check(
     context: &WriteContext<'_>,
 ) -> Result<(), StatusError> {
     let values = count(new);
-    // Release 0.3.0 stored larger objects, whose finalizers must stay removable. The controllers must
-    // be able to write the status of an object that is just within the budget.
+    // The controllers must be able to write the status of an object that is just within the budget.
+    // That can take it beyond, and its users must still be able to remove its finalizers.
     if values <= VALUES_MAX
         || context.user.is_system()
         || old.is_some_and(|old| values <= count(old))

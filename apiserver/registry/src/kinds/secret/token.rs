@@ -55,8 +55,8 @@ pub fn lacks_token(secret: &Value) -> bool {
     SecretFields::of(secret).data.token.is_empty()
 }
 
-/// Returns true if a user put their own token into a Secret that the server has not touched yet, as
-/// release 59ace76 allowed. Such a Secret is not deleted with an account.
+/// Returns true if a user put their own token into a Secret that the server has not touched yet.
+/// Nobody could issue that token again, so the Secret is not deleted for lack of an account.
 #[must_use]
 pub fn is_foreign(secret: &Value) -> bool {
     account_uid(secret).is_empty() && !lacks_token(secret)
