@@ -1,7 +1,6 @@
 //! An object on its way to the store: its JSON, and its typed form once a step has needed it.
 //!
-//! The spec of a Stoa kind is read as its type, but changed and stored as JSON. Encoding the type
-//! would drop the fields that only a newer release knows.
+//! The spec of a Stoa kind is read as its type, and changed one typed field at a time (`field.rs`).
 
 pub mod pod_template;
 
@@ -84,7 +83,7 @@ impl DraftObject {
     ///
     /// # Errors
     /// The decoder's message. After `plugins/decodable.rs`, this fails only for a spec that is absent, or
-    /// that an earlier release stored and the write leaves unchanged.
+    /// that the write leaves unchanged.
     pub(crate) fn spec<Spec: DeserializeOwned + Any + Send + Sync>(
         &self,
     ) -> serde_json::Result<&Spec> {

@@ -27,7 +27,11 @@ pub mod apply_order;
 
 pub mod draft;
 
+mod field;
+
 pub mod staged_txn;
+
+pub mod migrations;
 
 pub mod launches;
 

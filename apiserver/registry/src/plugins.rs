@@ -2,8 +2,7 @@
 //! `verbs/admit.rs` lists them in order, each with the writes that it applies to.
 //!
 //! Plugins share the decoded object: [`DraftObject::typed`] for Kubernetes' kinds, and [`DraftObject::spec`]
-//! for Stoa's. Comparisons with the stored object use JSON, because an earlier release may have stored
-//! one that does not decode.
+//! for Stoa's. Comparisons with the stored object use single fields (`field.rs`), so it is not decoded.
 
 pub mod agent;
 

@@ -1,12 +1,13 @@
 //! The few fields of a Task that most writes need. Reading them costs much less than decoding the
 //! Task.
 
-use manifests::codec;
-use manifests::kinds::{TaskSpec, TaskStatus};
+use manifests::kinds::{Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use objects::{partial, partial_structs};
 use serde::de::IgnoredAny;
 use serde_json::Value;
+
+use crate::field::field;
 
 /// Finalizer that keeps a bound task until its agent has stopped it.
 pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";
@@ -66,22 +67,22 @@ impl<'a> TaskFields<'a> {
 /// Returns true if the object is the Task of a Pod.
 #[must_use]
 pub fn is_pod_task(task: &Value) -> bool {
-    task["spec"].get("pod").is_some()
+    field!(Task, spec.pod?).has_key(task)
 }
 
 /// Returns true if a Mesos framework has launched the task, and a limit has not let it start yet.
 pub(crate) fn is_waiting_launch(task: &Value) -> bool {
-    task["spec"]["mesos"].is_object()
-        && task["status"]["choice"].is_object()
+    field!(Task, spec.mesos?).is_set(task)
+        && field!(Task, status?.choice?).is_set(task)
         && TaskFields::of(task).status.state == TaskState::Pending
 }
 
 /// Decodes the whole spec of a task, or of a group's entry. Validation rejects one that fails.
 pub fn decode_spec(task: &Value) -> Option<TaskSpec> {
-    codec::from_value(&task["spec"]).ok()
+    field!(Task, spec).get(task)
 }
 
 /// Decodes the whole status of a task. Validation rejects one that fails.
 pub(crate) fn decode_status(task: &Value) -> Option<TaskStatus> {
-    codec::from_value(&task["status"]).ok()
+    field!(Task, status?).get(task)
 }

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{Task, TaskSpec};
 use manifests::resources::{
     GPUS, MEM, Milli, ResourceList, amount_text, canonical, kubernetes_name, quantity_text,
 };
@@ -14,6 +14,7 @@ use objects::registry::builtin::admission::{LIMIT_RANGES, RAISE_LIMITS_ANNOTATIO
 use objects::{keys, object, partial, partial_structs};
 use serde_json::{Map, Value, json};
 
+use crate::field::{Field, field};
 use crate::staged_txn::StagedTxn;
 
 /// The LimitRange item type that applies to tasks.
@@ -21,6 +22,9 @@ pub(crate) const TASK: &str = "Task";
 
 /// The item type that applies to each container of a Pod.
 pub(crate) const CONTAINER: &str = "Container";
+
+const REQUESTS: Field<ResourceList> = field!(Task, spec.resources);
+const LIMITS: Field<ResourceList> = field!(Task, spec.limits);
 
 /// Quantities by resource name, as strings or numbers.
 pub(crate) type Amounts = Map<String, Value>;
@@ -82,8 +86,8 @@ pub(crate) fn items_of(staged: &StagedTxn, namespace: &str, type_: &str) -> Vec<
 /// Fills in the requests and limits that a task leaves out. The first range with a value wins.
 pub(crate) fn apply_defaults(items: &[LimitItem], task: &mut Value) {
     for item in items {
-        apply_field_defaults(&item.default, "limits", task);
-        apply_field_defaults(&item.default_request, "resources", task);
+        apply_field_defaults(&item.default, &LIMITS, task);
+        apply_field_defaults(&item.default_request, &REQUESTS, task);
     }
 }
 
@@ -112,36 +116,38 @@ pub(crate) fn apply_command_defaults(items: &[LimitItem], spec: &TaskSpec, task:
         spec.mesos.is_none() && !request.is_zero() && is_below
     };
     for item in items {
-        apply_field_defaults(&filtered(&item.default, &fits_as_limit), "limits", task);
+        apply_field_defaults(&filtered(&item.default, &fits_as_limit), &LIMITS, task);
         let requests = filtered(&item.default_request, &fits_as_request);
-        apply_field_defaults(&requests, "resources", task);
+        apply_field_defaults(&requests, &REQUESTS, task);
     }
 }
 
-fn apply_field_defaults(defaults: &Map<String, Value>, field: &str, task: &mut Value) {
-    let Some(spec) = task.get_mut("spec").and_then(Value::as_object_mut) else {
+fn apply_field_defaults(defaults: &Amounts, field: &Field<ResourceList>, task: &mut Value) {
+    if !field!(Task, spec).json(task).is_object() {
         return;
-    };
-    let place = spec.entry(field).or_insert_with(|| json!({}));
-    let Some(present) = place.as_object_mut() else {
+    }
+    if !field.has_key(task) {
+        field.set_json(task, json!({}));
+    }
+    let Some(Value::Object(present)) = field.json_mut(task) else {
         return;
     };
     for (name, amount) in defaults {
         let name = canonical(name);
-        let is_allowed = field != "limits" || name != GPUS;
+        let is_allowed = field.path() != LIMITS.path() || name != GPUS;
         if is_allowed && !present.keys().any(|own| canonical(own) == name) {
             present.insert(name.to_owned(), amount.clone());
         }
     }
     if present.is_empty() {
-        spec.remove(field);
+        field.remove(task);
     }
 }
 
 /// Returns one message for each limit that the task's resources violate.
 #[must_use]
 pub(crate) fn violations(items: &[LimitItem], task: &Value) -> Vec<String> {
-    let own: TaskAmounts = partial::read(&task["spec"]);
+    let own: TaskAmounts = partial::read(field!(Task, spec).json(task));
     let requests = amounts(&own.resources);
     let mut limits = amounts(&own.limits);
     // Without an explicit limit, the agent limits memory to the request.

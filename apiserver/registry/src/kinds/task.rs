@@ -1,5 +1,5 @@
 //! Task and TaskGroup: who may bind a task, and which state transitions an agent may report. The
-//! rules work on the JSON, because tasks are written too often to be decoded and encoded each time.
+//! rules work on single fields, because tasks are written too often to be decoded and encoded each time.
 
 pub(crate) mod pod_security;
 pub(crate) mod progress;
@@ -14,22 +14,27 @@ pub(crate) mod queue_time;
 
 mod earlier_runs;
 
-use manifests::kinds::GROUP;
+use manifests::kinds::{GROUP, Task, TaskStatus};
 use manifests::lifecycle::{TaskEvent, TaskState, next_state};
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, User};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::draft::DraftObject;
+use crate::field::{Field, field};
 use crate::kinds::{ObjectChange, ResourceStrategy};
-use crate::task_fields::TaskFields;
+use crate::migrations::stop_digest;
+use crate::task_fields::{TaskFields, decode_spec};
 
 pub(super) const TASK: ResourceStrategy = ResourceStrategy {
     prepare,
     prepare_subresource: prepare_status,
     on_create: queue_time::assign,
-    on_store: |staged, key, task, _| status_updates::trim_acknowledged(staged, key, task),
+    on_store: |staged, key, task, _| {
+        status_updates::trim_acknowledged(staged, key, task);
+        stop_digest::update(staged, task, decode_spec);
+    },
     ..ResourceStrategy::new((GROUP, "tasks"))
 };
 
@@ -49,18 +54,38 @@ pub(super) const TASK_GROUP: ResourceStrategy = ResourceStrategy {
     ..ResourceStrategy::new((GROUP, "taskgroups"))
 };
 
-/// Fields of the spec that only the verb `accept` and the controllers write.
-const BINDING_FIELDS: [&str; 3] = ["agent", "reservation", "pool"];
+const SET_BY_BINDING: &str = "may not be set directly; the scheduler sets it when it binds the task, or a \
+    framework by accepting an offer";
+
+/// Fields that only the verb `accept` and the controllers write, and what others are told.
+const BINDING_FIELDS: &[(Field<Value>, &str)] = &[
+    (field!(Task, spec.agent?).untyped(), SET_BY_BINDING),
+    (field!(Task, spec.reservation?).untyped(), SET_BY_BINDING),
+    (field!(Task, spec.pool?).untyped(), SET_BY_BINDING),
+];
 
 /// Fields that a new task may set, but that only the controllers may change afterwards.
-const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
+const SET_AT_CREATION: &[(Field<Value>, &str)] = &[
+    (
+        field!(Task, spec.group?).untyped(),
+        "may not be changed: a task belongs to the group that created it",
+    ),
+    (
+        field!(Task, spec.mesos?).untyped(),
+        "may not be changed; create another task instead",
+    ),
+];
 
 /// Makes a new task Pending. Keeps the binding if an update leaves it out.
 fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
     let object = object.json_mut();
     let old = change.old.unwrap_or_default();
     if change.old.is_none() {
-        object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
+        let status = TaskStatus {
+            state: TaskState::Pending,
+            ..TaskStatus::default()
+        };
+        field!(Task, status?).set(object, status);
         progress::on_state_change(object, old);
     }
     size::complete(object, old);
@@ -74,33 +99,16 @@ fn guard_binding(
     old: &Value,
     user: &User,
 ) -> Result<(), StatusError> {
-    if user.is_system() {
+    if user.is_system() || !field!(Task, spec).json(object).is_object() {
         return Ok(());
     }
-    let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
-        return Ok(());
-    };
     let mut causes = Vec::new();
-    let written = if old.is_null() {
-        &[][..]
-    } else {
-        &SET_AT_CREATION[..]
-    };
-    for field in BINDING_FIELDS.iter().chain(written).copied() {
-        let before = &old["spec"][field];
-        let now = &spec[field];
-        if now.is_null() && !before.is_null() {
-            spec[field] = before.clone();
-        } else if now != before {
-            let text = match field {
-                "group" => "may not be changed: a task belongs to the group that created it",
-                "mesos" => "may not be changed; create another task instead",
-                _ => {
-                    "may not be set directly; the scheduler sets it when it binds the task, or a \
-                     framework by accepting an offer"
-                }
-            };
-            causes.push(StatusCause::forbidden(format!("spec.{field}"), text));
+    let fixed = if old.is_null() { &[] } else { SET_AT_CREATION };
+    for (field, text) in BINDING_FIELDS.iter().chain(fixed) {
+        if !field.is_set(object) && field.is_set(old) {
+            field.copy(old, object);
+        } else if field.differs(old, object) {
+            causes.push(StatusCause::forbidden(field.path(), text));
         }
     }
     resource.reject_invalid(object, causes)
@@ -188,6 +196,8 @@ fn is_reachable(before: TaskState, after: TaskState) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use TaskState::{Failed, Finished, Killing, Pending, Running, Staging, Starting, Unreachable};
 

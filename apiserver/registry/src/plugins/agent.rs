@@ -4,31 +4,35 @@
 
 use k8s_openapi::api::core::v1::Event;
 use manifests::kinds::agent::ignored_label_warning;
-use manifests::kinds::{TaskSpec, VOLUME_FINALIZER};
+use manifests::kinds::{Agent, AgentSpec, TaskSpec, VOLUME_FINALIZER, VolumeObject};
 use objects::metadata;
 use objects::registry::ResourceOrigin;
 use objects::status::{StatusCause, StatusError};
 use objects::user::AGENTS;
 use serde_json::{Map, Value};
 
+use crate::field::{Field, field};
 use crate::kinds::agent_labels;
 use crate::plugins::AdmissionAttributes;
 
 /// Fields of the spec that come from the agent's command line.
-const AGENT_SPEC_FIELDS: [&str; 2] = ["attributes", "reserved"];
+const AGENT_SPEC_FIELDS: [&str; 2] = [
+    field!(AgentSpec, attributes).path(),
+    field!(AgentSpec, reserved).path(),
+];
 
 /// Metadata that an agent may not change. With a missing owner, for example, the garbage collector
 /// would delete the object, and the agent could register again without its cordon.
 const PROTECTED_METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
 
 /// The fields of a Volume that users and the control plane set.
-const PROTECTED_VOLUME_FIELDS: [&str; 6] = [
-    "/spec",
-    "/metadata/labels",
-    "/metadata/annotations",
-    "/metadata/ownerReferences",
-    "/status/allocated",
-    "/status/waiting",
+const PROTECTED_VOLUME_FIELDS: [Field<Value>; 6] = [
+    field!(VolumeObject, spec).untyped(),
+    field!(VolumeObject, metadata.labels).untyped(),
+    field!(VolumeObject, metadata.annotations).untyped(),
+    field!(VolumeObject, metadata.owner_references).untyped(),
+    field!(VolumeObject, status?.allocated).untyped(),
+    field!(VolumeObject, status?.waiting).untyped(),
 ];
 
 /// Checks that the object that an agent creates belongs to it. An update of an Event is checked too,
@@ -55,7 +59,7 @@ pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), S
     }
     let old = request.old.unwrap_or_default();
     let new = &*request.object;
-    let specs = [old, new].map(|object| object["spec"].as_object());
+    let specs = [old, new].map(|object| field!(Agent, spec).json(object).as_object());
     let spec = specs.into_iter().flatten().flat_map(Map::keys);
     let spec = spec
         .map(String::as_str)
@@ -81,8 +85,10 @@ pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), S
 /// Checks that an agent leaves `status.cluster` alone. By resetting it, an agent could have further
 /// Pods and volumes adopted long after a restore.
 pub(crate) fn check_cluster(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let before = &request.old.unwrap_or_default()["status"]["cluster"];
-    if request.context.user.is_in(AGENTS) && *before != request.object["status"]["cluster"] {
+    let old = request.old.unwrap_or_default();
+    if request.context.user.is_in(AGENTS)
+        && field!(Agent, status?.cluster).differs(old, &request.object)
+    {
         Err(request.forbidden("an agent sets status.cluster only by sending its inventory"))
     } else {
         Ok(())
@@ -97,7 +103,7 @@ pub(crate) fn check_group(request: &mut AdmissionAttributes<'_>) -> Result<(), S
     let new = &*request.object;
     let is_changed = request
         .old
-        .is_some_and(|old| old["spec"]["group"] != new["spec"]["group"]);
+        .is_some_and(|old| field!(Agent, spec.group).differs(old, new));
     let cause = is_changed.then(|| {
         StatusCause::forbidden(
             "spec.group",
@@ -143,8 +149,7 @@ pub(crate) fn check_volume(request: &mut AdmissionAttributes<'_>) -> Result<(), 
     }
     let old = request.old.unwrap_or_default();
     let new = &*request.object;
-    let is_kept =
-        |path: &str| new.pointer(path).and_then(non_empty) == old.pointer(path).and_then(non_empty);
+    let is_kept = |field: Field<Value>| non_empty(field.json(new)) == non_empty(field.json(old));
     let mut released = metadata::finalizers(old);
     if metadata::is_deleting(old) {
         released.retain(|finalizer| finalizer != VOLUME_FINALIZER);

@@ -1,13 +1,14 @@
 //! The user on whose behalf the controllers write the members of a TaskGroup. The group records who
 //! last changed its spec, and each member is admitted as if that user had created it.
 
-use manifests::kinds::{Author, GROUP};
+use manifests::kinds::{Author, GROUP, TaskGroup};
 use objects::keys;
 use objects::status::StatusError;
 use objects::user::User;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use crate::field::field;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::TaskFields;
@@ -26,28 +27,21 @@ struct AuthoredGroupStatusJson {
 /// Sets `status.author` of a TaskGroup to the user if the spec changes, and otherwise keeps it.
 pub(crate) fn record(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let user = request.context.user;
-    let author = if request.changes_spec() && !user.is_system() {
-        Some(json!(Author {
+    let author = field!(TaskGroup, status?.author?);
+    if request.changes_spec() && !user.is_system() {
+        let writer = Author {
             username: user.name.clone(),
-            groups: user.groups.clone()
-        }))
+            groups: user.groups.clone(),
+        };
+        author.set(request.object.json_mut(), writer);
     } else {
-        request
-            .old
-            .and_then(|old| old["status"].get("author").cloned())
-    };
-    let object = request.object.json_mut();
-    if let Some(author) = author {
-        object["status"]["author"] = author;
-    } else if let Some(Value::Object(status)) = object.get_mut("status") {
-        status.remove("author");
+        author.copy(request.old.unwrap_or_default(), request.object.json_mut());
     }
     Ok(())
 }
 
 /// Returns the author of the group whose member the controllers are creating or rewriting. Returns
-/// `None` for any other write, and for a group whose spec was last changed by commit cc235a3 or
-/// earlier.
+/// `None` for any other write, and for a group without an author, such as one of the controllers' own.
 #[must_use]
 pub(crate) fn member_author(staged: &StagedTxn, write: &ObjectWrite, user: &User) -> Option<User> {
     let stored: Value;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
-use manifests::kinds::{TaskGroupSpec, TaskSpec};
+use manifests::kinds::{Task, TaskGroup, TaskGroupSpec, TaskSpec};
 use manifests::lifecycle;
 use manifests::validate::job_dependency_errors;
 use objects::status::{StatusCause, StatusError};
@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::draft::DraftObject;
+use crate::field::field;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 
@@ -64,7 +65,7 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     };
     let object: &Value = &request.object;
     let named = |object| named_parents(kind, object);
-    let field = field(kind);
+    let field = parents_path(kind);
     if named(object).is_null() || request.old.map(named) == Some(named(object)) {
         return Ok(());
     }
@@ -89,18 +90,21 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 /// that it cannot start before the controllers have looked again. The record of a deleted parent stays.
 pub(crate) fn reset_conditions(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let object: &Value = &request.object;
-    let Some(old) = request.old.filter(|old| !old["spec"]["after"].is_null()) else {
-        return Ok(());
-    };
-    let mut fields = lifecycle::restarting_fields().chain(["tasks"]);
-    if fields.all(|field| old["spec"][field] == object["spec"][field]) {
-        return Ok(());
-    }
     let kind = if request.write.is_task() {
         WorkKind::Task
     } else {
         WorkKind::TaskGroup
     };
+    let Some(old) = request
+        .old
+        .filter(|old| !named_parents(kind, old).is_null())
+    else {
+        return Ok(());
+    };
+    let mut fields = lifecycle::restarting_fields().chain([field!(TaskGroupSpec, tasks).path()]);
+    if fields.all(|field| old["spec"][field] == object["spec"][field]) {
+        return Ok(());
+    }
     let namespace = request.write.namespace.as_deref();
     let before = codec::from_value::<DependantJson>(old).unwrap_or_default();
     let mut parents = before.dependencies(kind);
@@ -110,7 +114,10 @@ pub(crate) fn reset_conditions(request: &mut AdmissionAttributes<'_>) -> Result<
             .exists(&work_key(namespace, &dependency.parent))
     });
     let types: Vec<String> = parents.iter().map(Dependency::condition_type).collect();
-    if let Some(Value::Array(all)) = request.object.json_mut().pointer_mut("/status/conditions") {
+    // A TaskGroup has its conditions in the same place.
+    if let Some(Value::Array(all)) =
+        field!(Task, status?.conditions).json_mut(request.object.json_mut())
+    {
         all.retain(|condition| types.iter().all(|type_| condition["type"] != *type_));
     }
     Ok(())
@@ -170,7 +177,7 @@ fn work_key(namespace: Option<&str>, work: &WorkRef) -> Bytes {
     keys::object(group, plural, namespace, &work.name)
 }
 
-const fn field(kind: WorkKind) -> &'static str {
+const fn parents_path(kind: WorkKind) -> &'static str {
     match kind {
         WorkKind::Task | WorkKind::TaskGroup => "spec.after",
         WorkKind::Job => "metadata.annotations",
@@ -179,7 +186,8 @@ const fn field(kind: WorkKind) -> &'static str {
 
 fn named_parents(kind: WorkKind, object: &Value) -> &Value {
     match kind {
-        WorkKind::Task | WorkKind::TaskGroup => &object["spec"]["after"],
+        WorkKind::Task => field!(Task, spec.after).json(object),
+        WorkKind::TaskGroup => field!(TaskGroup, spec.after).json(object),
         WorkKind::Job => &object["metadata"]["annotations"],
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
-use manifests::kinds::GROUP;
+use manifests::kinds::{Framework, GROUP};
 use objects::status::StatusError;
 
+use crate::field::field;
 use crate::plugins::AdmissionAttributes;
 
 /// Checks that a user who adds a toleration may create tasks in the namespace.
@@ -14,10 +15,9 @@ use crate::plugins::AdmissionAttributes;
 pub(crate) fn check_tolerations(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let old = request.old.unwrap_or_default();
     let context = request.context;
-    let [before, now] =
-        [old, &*request.object].map(|framework| framework["spec"]["tolerations"].as_array());
-    let before: HashSet<_> = before.into_iter().flatten().collect();
-    let mut all = now.into_iter().flatten();
+    let tolerations = field!(Framework, spec.tolerations);
+    let before: HashSet<_> = tolerations.items(old).iter().collect();
+    let mut all = tolerations.items(&request.object).iter();
     if all.all(|toleration| before.contains(toleration)) {
         return Ok(());
     }

@@ -10,19 +10,23 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::codec;
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{Task, TaskSpec};
 use manifests::resources::{Milli, canonical, kubernetes_name};
 use objects::status::StatusError;
 use serde_json::{Value, json};
 
 use crate::admission::limits::{self, Amounts, LimitItem};
+use crate::field::field;
 use crate::kinds::pod::resources;
 use crate::kinds::task::{process, size};
 use crate::plugins::AdmissionAttributes;
 use crate::task_fields::decode_spec;
 use crate::write::WriteAction;
 
-const CONTAINER_LISTS: [&str; 2] = ["initContainers", "containers"];
+const CONTAINER_LISTS: [&str; 2] = [
+    field!(TaskSpec, init_containers).path(),
+    field!(TaskSpec, containers).path(),
+];
 
 /// Fills in the resources that a new or rewritten task leaves out.
 pub(crate) fn set_defaults(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
@@ -100,11 +104,13 @@ fn items(request: &AdmissionAttributes<'_>, type_: &str) -> Vec<LimitItem> {
 
 /// Returns the requests and limits of a task and of its containers.
 fn resource_fields(task: &Value) -> impl Iterator<Item = &Value> {
-    let spec = &task["spec"];
+    let spec = field!(Task, spec).json(task);
     let lists = CONTAINER_LISTS.into_iter();
     let containers = lists.filter_map(|list| spec[list].as_array()).flatten();
-    let own = [&spec["resources"], &spec["limits"]].into_iter();
-    own.chain(containers.map(|container| &container["resources"]))
+    let own =
+        [field!(TaskSpec, resources), field!(TaskSpec, limits)].map(|amounts| amounts.json(spec));
+    own.into_iter()
+        .chain(containers.map(|container| &container["resources"]))
 }
 
 fn default_like_pod(items: &[LimitItem], task: &mut Value) {

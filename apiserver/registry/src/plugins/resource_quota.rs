@@ -1,7 +1,7 @@
 //! Charges writes to the ResourceQuotas of their namespace.
 
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::GROUP;
+use manifests::kinds::{GROUP, Task};
 use objects::keys;
 use objects::status::{StatusCause, StatusError};
 use serde_json::json;
@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::admission::quota::displacement::{NewWork, NewWorkClass};
 use crate::admission::quota::work_record::RUN_MANAGER;
 use crate::admission::quota::{self, QuotaChange, QuotaUsageCache};
+use crate::field::field;
 use crate::kinds::pod::pair::read_task;
 use crate::plugins::AdmissionAttributes;
 
@@ -133,7 +134,7 @@ fn new_work<'a>(request: &AdmissionAttributes<'a>) -> Result<NewWork<'a>, Status
     }
 
     let is_mesos =
-        request.write.resource.group == GROUP && request.object["spec"].get("mesos").is_some();
+        request.write.resource.group == GROUP && field!(Task, spec.mesos).has_key(&request.object);
     if !is_mesos && !context.user.is_system() && context.field_manager.name != RUN_MANAGER {
         work.class = NewWorkClass::Applied;
     }

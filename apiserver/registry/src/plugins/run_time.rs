@@ -6,11 +6,14 @@ use k8s_openapi::api::core::v1::Pod;
 use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::pool::DEFAULT_POOL;
-use manifests::kinds::{Framework, GROUP, ResourcePool, TaskGroupSpec, TaskSpec};
+use manifests::kinds::{
+    Framework, GROUP, GroupMember, ResourcePool, Task, TaskGroup, TaskGroupSpec, TaskSpec,
+};
 use objects::keys;
 use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
+use crate::field::field;
 use crate::kinds::pod::task::{PodAnnotations, other_scheduler};
 use crate::plugins::{AdmissionAttributes, pool_access, workload};
 use crate::staged_txn::StagedTxn;
@@ -189,11 +192,11 @@ pub(crate) fn warn_of_change(request: &mut AdmissionAttributes<'_>) -> Result<()
 
 /// Returns each `maxRunTime` of a Task or TaskGroup, with its path.
 fn limits(object: &Value) -> Vec<(String, Span)> {
-    let limit = |spec: &Value| codec::from_value::<Span>(spec.get("maxRunTime")?).ok();
-    let own = limit(&object["spec"]).map(|limit| ("spec.maxRunTime".to_owned(), limit));
-    let members = object["spec"]["tasks"].as_array().into_iter().flatten();
-    let members = members.enumerate().filter_map(|(n, member)| {
-        let limit = limit(&member["spec"])?;
+    let own = field!(Task, spec.max_run_time?).get(object);
+    let own = own.map(|limit| ("spec.maxRunTime".to_owned(), limit));
+    let members = field!(TaskGroup, spec.tasks).items(object);
+    let members = members.iter().enumerate().filter_map(|(n, member)| {
+        let limit = field!(GroupMember, spec.max_run_time?).get(member)?;
         Some((format!("spec.tasks[{n}].spec.maxRunTime"), limit))
     });
     own.into_iter().chain(members).collect()

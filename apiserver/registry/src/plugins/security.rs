@@ -9,7 +9,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Pod, SeccompProfile};
-use manifests::kinds::{TaskGroupSpec, TaskSpec};
+use manifests::kinds::{Task, TaskGroupSpec, TaskSpec};
 use manifests::{codec, lifecycle};
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
@@ -20,14 +20,13 @@ use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, HOST_ACCESS, PRIV
 use super::{namespace_uid, parent, submitter};
 use crate::authorize::is_superuser;
 use crate::draft::DraftObject;
+use crate::field::field;
 use crate::kinds::task::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use crate::kinds::task::process::{self, namespace_user_conflict};
 use crate::kinds::task::specs::{self, EmbeddedTaskSpec, NAMESPACE_USER};
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
-
-const MAY_RAISE_RLIMITS: &str = "mayRaiseRlimits";
 
 /// Runs commands without an image as the namespace's user, unless the writer and the namespace allow the agent's.
 /// Gives processes a network of their own where the namespace forbids the host's. Decides whether a
@@ -44,15 +43,12 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
     // `spec.mesos` cannot change later. Only the agent knows whether an rlimit exceeds its own.
-    if old.is_none()
-        && object["spec"]["mesos"]["container"].is_object()
-        && let Value::Object(container) = &mut object.json_mut()["spec"]["mesos"]["container"]
-    {
-        container.remove(MAY_RAISE_RLIMITS);
-        let may_raise = || host_permissions::may_use(namespace, context, CAPABILITIES);
-        if container.contains_key("rlimits") && !is_enforced && may_raise() {
-            container.insert(MAY_RAISE_RLIMITS.to_owned(), true.into());
-        }
+    if old.is_none() && field!(Task, spec.mesos?.container?).is_set(object) {
+        let may_raise = field!(Task, spec.mesos?.container?.rlimits).has_key(object)
+            && !is_enforced
+            && host_permissions::may_use(namespace, context, CAPABILITIES);
+        field!(Task, spec.mesos?.container?.may_raise_rlimits)
+            .set_or_remove(object.json_mut(), may_raise.then_some(true));
     }
     if !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS) {
         return Ok(());
@@ -86,10 +82,10 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
             continue;
         };
         if needs_user {
-            fields[NAMESPACE_USER] = true.into();
+            NAMESPACE_USER.set(fields, true);
         }
         if needs_bridge {
-            fields["network"]["mode"] = "Bridge".into();
+            field!(TaskSpec, network?.mode).set(fields, "Bridge");
         }
     }
     Ok(())
@@ -120,8 +116,7 @@ pub(crate) fn confine_pod(
         }
     } else if lacks(AGENT_USERS) && namespace_user_conflict(spec).is_none() {
         spec.namespace_user = Some(true);
-        // `namespace_uid::check_pod` reports the error.
-        spec.namespace_uid = namespace_uid::assigned(staged, namespace).unwrap_or_default();
+        spec.namespace_uid = namespace_uid::assigned(staged, namespace);
     }
     // Elsewhere a `process` Pod is on the host's network without requesting it.
     let requests_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
@@ -346,7 +341,7 @@ fn keeps_process(spec: &EmbeddedTaskSpec<'_>) -> bool {
     let is_same = lifecycle::restarting_fields()
         .filter(|name| !matches!(*name, "resources" | "limits"))
         .all(|name| old.get(name) == spec.now.get(name));
-    // Stoa 0.1 stored an undecodable spec unchecked, so its repair counts as a change.
+    // Fails closed: no check has seen a spec that does not decode, so its repair counts as a change.
     is_same && (old == spec.now || codec::from_value::<TaskSpec>(old).is_ok())
 }
 

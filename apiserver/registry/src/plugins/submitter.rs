@@ -1,6 +1,7 @@
 //! Records who has submitted each task in a namespace of colleagues. Its commands run as that user's
 //! account, so only the server writes the name.
 
+use manifests::kinds::TaskSpec;
 use manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
 use manifests::lifecycle;
 use objects::keys;
@@ -8,12 +9,13 @@ use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::{AdmissionAttributes, namespace_uid};
+use crate::field::{Field, field};
 use crate::kinds::pod::pair::read_task;
 use crate::kinds::task::specs::{self, EmbeddedTaskSpec};
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
-const FIELD: &str = "submitter";
+const SUBMITTER: Field<String> = field!(TaskSpec, submitter?);
 
 fn annotation(namespace: &Value) -> &Value {
     &namespace["metadata"]["annotations"][RUN_AS_ANNOTATION]
@@ -58,7 +60,7 @@ pub(crate) fn record(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
     let mut changes = Vec::new();
     let mut causes = Vec::new();
     for spec in specs::all(resource, &request.object, request.old) {
-        let stored = &spec.before.unwrap_or_default()[FIELD];
+        let stored = SUBMITTER.json(spec.before.unwrap_or_default());
         let wanted = if is_submission(&spec) {
             &writer
         } else {
@@ -69,7 +71,7 @@ pub(crate) fn record(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         {
             request.warnings.push(change_warning(before, now));
         }
-        let given = &spec.now[FIELD];
+        let given = SUBMITTER.json(spec.now);
         if given == wanted {
             continue;
         }
@@ -78,19 +80,15 @@ pub(crate) fn record(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         } else {
             let text = "the server records who submits a task; leave it out";
             causes.push(StatusCause::forbidden(
-                format!("{}.{FIELD}", spec.path),
+                format!("{}.{}", spec.path, SUBMITTER.path()),
                 text,
             ));
         }
     }
     resource.reject_invalid(&request.object, causes)?;
     for (pointer, wanted) in changes {
-        if let Some(Value::Object(spec)) = request.object.json_mut().pointer_mut(&pointer) {
-            if wanted.is_null() {
-                spec.remove(FIELD)
-            } else {
-                spec.insert(FIELD.to_owned(), wanted)
-            };
+        if let Some(spec) = request.object.json_mut().pointer_mut(&pointer) {
+            SUBMITTER.set_json(spec, wanted);
         }
     }
     Ok(())
@@ -107,11 +105,15 @@ pub(super) fn is_submission(spec: &EmbeddedTaskSpec<'_>) -> bool {
     let Some(before) = spec.before else {
         return true;
     };
-    let fields = lifecycle::restarting_fields().chain(["restartPolicy", "retry"]);
-    let is_revived = before["killed"] == true && spec.now["killed"] != true;
+    let fields = lifecycle::restarting_fields().chain([
+        field!(TaskSpec, restart_policy).path(),
+        field!(TaskSpec, retry).path(),
+    ]);
+    let killed = field!(TaskSpec, killed);
+    let is_revived = killed.is_true(before) && !killed.is_true(spec.now);
     is_revived
         || fields
-            .filter(|name| *name != FIELD)
+            .filter(|name| *name != SUBMITTER.path())
             .any(|name| before.get(name) != spec.now.get(name))
 }
 

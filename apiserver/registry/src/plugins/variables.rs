@@ -6,6 +6,7 @@ use objects::status::StatusError;
 
 use super::host_permissions::{self, AGENT_USERS};
 use super::{AdmissionAttributes, submitter};
+use crate::field::field;
 use crate::kinds::pod::task::PodAnnotations;
 use crate::kinds::task::specs;
 
@@ -19,7 +20,7 @@ pub(crate) fn check_tasks(request: &mut AdmissionAttributes<'_>) -> Result<(), S
         return Ok(());
     }
     for spec in specs::all(&request.write.resource, &request.object, request.old) {
-        if let Some(user) = spec.now["submission"]["variables"]["user"].as_str()
+        if let Some(user) = field!(TaskSpec, submission?.variables?.user).text(spec.now)
             && submitter::is_submission(&spec)
         {
             check_user(request, user)?;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bind::{AcceptedOffers, StoredOffer};
 use manifests::accept::{AcceptRefusal, RefusalCause};
 use manifests::codec;
-use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferSpec, Task};
+use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferPhase, OfferSpec, OfferStatus, Task};
 use manifests::lifecycle::TaskState;
 use objects::body::ParsedBody;
 use objects::registry::ResourceDescriptor;
@@ -183,7 +183,11 @@ pub(crate) fn decline(
     let (refusal, warnings) = body::refusal(write)?;
     bind::check_open(&offer, context.now).map_err(|refusal| conflict(write, refusal))?;
     let seconds = bind::refuse_seconds(refusal.refuse_seconds);
-    let declined = offer.with_status(json!({"phase": "Declined", "refuseSeconds": seconds}));
+    let declined = offer.with_status(OfferStatus {
+        phase: OfferPhase::Declined,
+        refuse_seconds: Some(seconds),
+        ..OfferStatus::default()
+    });
     let key = write.key();
     staged.put(&key, declined);
     Ok(PlannedResult::stored(write, 200, key, warnings))

@@ -19,7 +19,7 @@ mod volumes;
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
-use manifests::kinds::recovery::RestoreProgress;
+use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RestoreProgress};
 use manifests::kinds::{Agent, GROUP, Task};
 use manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
 use manifests::wire::{AgentInventory, KnownRun};
@@ -34,6 +34,8 @@ use serde_json::{Value, json};
 use self::runs::InventoryVerdict;
 use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, paired};
+use crate::field::field;
+use crate::migrations::version;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -54,7 +56,6 @@ struct InventoryPlan<'a, 'c> {
     cluster: &'a str,
     /// The restore, if this agent may have objects recreated after it.
     restore: Option<RestoreProgress>,
-    reports_volumes: bool,
     /// Whether the host has work or data that the snapshot does not know.
     has_differences: bool,
 }
@@ -62,7 +63,7 @@ struct InventoryPlan<'a, 'c> {
 /// Applies one batch of an agent's inventory.
 ///
 /// # Errors
-/// 404 if the agent is not registered.
+/// 404 if the agent is not registered, 503 before a migration.
 pub fn apply(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
@@ -72,6 +73,13 @@ pub fn apply(
     let agent: Agent = staged
         .peek(&key_of::<Agent>(None, name))
         .ok_or_else(|| StatusError::not_found(&GroupResource::new(GROUP, "agents"), name))?;
+    // Until the leader has migrated a snapshot, nothing shows that it is one. The agent's newer tasks
+    // would count as unknown, and be stopped.
+    let state = key_of::<RecoveryState>(None, RECOVERY_STATE_NAME);
+    if !staged.exists(&state) && version::is_before_baseline(staged) {
+        let text = "the leader has not migrated the stored objects yet: try again";
+        return Err(StatusError::unavailable(text).retry_after(1));
+    }
     let recovery = restore::ensure_recorded(staged, context, &reported.cluster);
     let mut plan = InventoryPlan {
         restore: restore::open_to(recovery, &agent, context.now),
@@ -80,10 +88,9 @@ pub fn apply(
         name,
         agent,
         cluster: &reported.cluster,
-        reports_volumes: reported.volumes.is_some(),
         has_differences: false,
     };
-    let volumes = reported.volumes.iter().flatten();
+    let volumes = reported.volumes.iter();
     let unknown = volumes.filter(|volume| plan.apply_volume(volume).is_none());
     let unknown = Vec::from_iter(unknown.map(|volume| {
         format!(
@@ -120,9 +127,7 @@ impl InventoryPlan<'_, '_> {
         task["metadata"]["uid"] = run.uid.as_str().into();
         let mut task = runs::adopt(task, run, self.name, self.context.now).ok()?;
         // The run keeps its mounts even if its claim is still missing.
-        if self.reports_volumes
-            && let Err(refused) = bind_claims(self.staged, self.context, &mut task)
-        {
+        if let Err(refused) = bind_claims(self.staged, self.context, &mut task) {
             tracing::debug!(%refused, "an adopted run has an unbound claim");
         }
         self.staged.put(&key, task);
@@ -131,9 +136,8 @@ impl InventoryPlan<'_, '_> {
 
     /// Holds a host that its group could stop, and records the end of the inventory.
     fn update_agent(&mut self, reported: &AgentInventory) -> Option<()> {
-        let is_held = self.restore.is_some()
-            && self.agent.spec.group.is_some()
-            && (self.has_differences || !self.reports_volumes);
+        let is_held =
+            self.restore.is_some() && self.agent.spec.group.is_some() && self.has_differences;
         let key = key_of::<Agent>(None, self.name);
         let mut agent =
             Value::clone(&*(is_held || reported.is_last).then(|| self.staged.read(&key))??);
@@ -141,7 +145,7 @@ impl InventoryPlan<'_, '_> {
             agent["metadata"]["labels"][HOLD_LABEL] = "true".into();
         }
         if reported.is_last {
-            agent["status"]["cluster"] = reported.cluster.as_str().into();
+            field!(Agent, status?.cluster?).set(&mut agent, reported.cluster.as_str());
         }
         paired::put(self.staged, &key, &agent);
         Some(())

@@ -4,7 +4,7 @@
 //!
 //! It rejects nothing. If a step fails, the general path plans the write and reports the error.
 
-use manifests::kinds::{GROUP, TaskSpec};
+use manifests::kinds::{GROUP, Task, TaskSpec};
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::metadata;
 use objects::object::{FieldNames, ObjectText};
@@ -14,8 +14,10 @@ use serde_json::{Map, Value, json};
 use super::paired::pod::UNREAD_TASK_FIELDS;
 use super::{PlannedResult, fields, patch, validation};
 use crate::draft::DraftObject;
+use crate::field::field;
 use crate::kinds::ObjectChange;
 use crate::kinds::task::status_updates;
+use crate::migrations::stop_digest;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 use crate::verbs::admit;
@@ -66,17 +68,18 @@ pub(super) fn try_patch(
         return Some(PlannedResult::stored(write, 200, key, Vec::new()));
     }
     let mut new = patched(write, media, &old)?;
-    let pod_spec: Option<TaskSpec> = if text.has_spec_field("pod") {
+    let pod_spec: Option<TaskSpec> = if text.has_spec_field(field!(TaskSpec, pod).path()) {
         Some(text.spec(&UNREAD_TASK_FIELDS).ok()?)
     } else {
         None
     };
     new["kind"] = "Task".into();
-    new["spec"] = match pod_spec.as_ref().filter(|spec| spec.mesos.is_none()) {
+    let spec = match pod_spec.as_ref().filter(|spec| spec.mesos.is_none()) {
         // Only conditions and Mesos updates depend on the rest, and a Pod's Task has neither.
         Some(spec) => json!({"agent": spec.agent, "framework": spec.framework, "pod": {}}),
         None => text.spec(&[]).ok()?,
     };
+    field!(Task, spec).set_json(&mut new, spec);
     context.check_owner(staged, resource, &new).ok()?;
     let mut new = DraftObject::from(new);
     let change = ObjectChange {
@@ -91,6 +94,7 @@ pub(super) fn try_patch(
 
     fields::on_update(write, &old, new.json_mut(), None, context).ok()?;
     validation::check(resource, &new, Some(&old)).ok()?;
+    stop_digest::update(staged, new.json_mut(), |_| text.spec(&[]).ok());
     let status = decode_status(&new)?;
     staged.put_encoded(&key, text.encode(&new, parsed));
     // The Pod follows when the plan is completed.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
-use manifests::kinds::VolumeSpec;
+use manifests::kinds::{Task, TaskSpec, VolumeObject};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
 use manifests::{codec, lifecycle, sizes, storage, stored_bytes};
 use objects::{metadata, partial};
@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::CLAIMS;
 use crate::admission::limits::{Amounts, TaskAmounts, amounts, amounts_of};
+use crate::field::field;
 use crate::task_fields::{TaskFields, decode_spec, decode_status, is_pod_task, is_waiting_launch};
 
 /// What one entry of a quota counts.
@@ -264,7 +265,7 @@ pub(super) const ONE: Milli = match Milli::from_units(1) {
 
 /// Returns `spec.size` of a Volume, or zero if it is invalid.
 pub(crate) fn volume_size(volume: &Value) -> Milli {
-    let spec = codec::from_value::<VolumeSpec>(&volume["spec"]).unwrap_or_default();
+    let spec = field!(VolumeObject, spec).get(volume).unwrap_or_default();
     spec.size.parse().unwrap_or_default()
 }
 
@@ -317,7 +318,7 @@ impl TaskQuotaUsage {
     #[must_use]
     pub(crate) fn from_task(task: &Value) -> Self {
         let TaskFields { spec, status } = TaskFields::of(task);
-        let json = &task["spec"];
+        let json = field!(Task, spec).json(task);
         let is_waiting_launch = is_waiting_launch(task);
         let own: TaskAmounts = partial::read(json);
         let mut limits = BTreeMap::new();
@@ -330,7 +331,7 @@ impl TaskQuotaUsage {
         Self {
             is_pod: spec.pod.is_some(),
             has_deadline: spec.pod.is_some_and(|pod| pod.active_deadline.is_some()),
-            has_cross_namespace_affinity: names_namespaces(&json["affinity"]),
+            has_cross_namespace_affinity: names_namespaces(field!(TaskSpec, affinity).json(json)),
             priority_class: None,
             live: !is_waiting_launch && (!status.state.is_terminal() || runs_again(task)),
             is_waiting_launch,

@@ -2,8 +2,7 @@
 //!
 //! They are not added to `status.used`, because the tasks that run in them are.
 
-use manifests::codec;
-use manifests::kinds::{GROUP, ReservationSpec};
+use manifests::kinds::{GROUP, Reservation, ReservationSpec};
 use manifests::resources::{CPUS, MEM, Milli};
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object, partial};
@@ -11,6 +10,7 @@ use serde_json::Value;
 
 use super::scopes::QuotaScopes;
 use super::{QuotaFields, QuotaMeasure, sum};
+use crate::field::field;
 use crate::staged_txn::StagedTxn;
 
 /// Checks a Reservation that is new or holds more than before.
@@ -64,7 +64,7 @@ pub(crate) fn check(
 
 /// Returns the spec, unless the Reservation only subdivides another.
 fn own_spec(reservation: &Value) -> Option<ReservationSpec> {
-    let spec = codec::from_value::<ReservationSpec>(&reservation["spec"]).ok();
+    let spec = field!(Reservation, spec).get(reservation);
     spec.filter(|spec| spec.from.is_none())
 }
 

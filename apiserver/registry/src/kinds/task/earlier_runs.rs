@@ -2,9 +2,10 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::RunSummary;
-use serde_json::{Value, json};
+use manifests::kinds::{RunSummary, Task};
+use serde_json::Value;
 
+use crate::field::field;
 use crate::task_fields::decode_status;
 
 /// A service restarts without end, and every write of its status carries the list.
@@ -12,7 +13,7 @@ const KEPT_MAX: usize = 5;
 
 /// Adds the run of `old` to the list, if this write of the status begins another attempt.
 pub(super) fn record(object: &mut Value, old: &Value, now: Timestamp) {
-    let attempt = |task: &Value| task["status"]["attempt"].as_u64().unwrap_or(0);
+    let attempt = |task: &Value| field!(Task, status?.attempt).get(task).unwrap_or(0);
     if attempt(object) > attempt(old)
         && let Some(before) = decode_status(old).filter(|it| it.state.is_terminal())
     {
@@ -22,12 +23,15 @@ pub(super) fn record(object: &mut Value, old: &Value, now: Timestamp) {
         };
         let mut runs = before.earlier_runs;
         runs.push(ended);
-        object["status"]["earlierRuns"] = json!(runs[runs.len().saturating_sub(KEPT_MAX)..]);
+        runs.drain(..runs.len().saturating_sub(KEPT_MAX));
+        field!(Task, status?.earlier_runs).set(object, runs);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -2,9 +2,11 @@
 //! them as part of each write, because agents, executors and several controllers change the state.
 
 use manifests::condition::Condition;
+use manifests::kinds::Task;
 use manifests::lifecycle::{self, RECONCILING, RESTARTING, STALLED, TaskState, progress_condition};
 use serde_json::{Value, json};
 
+use crate::field::field;
 use crate::task_fields::{TaskFields, decode_spec, decode_status, is_pod_task};
 
 /// Marks a new TaskGroup as `Reconciling`. Helm would otherwise take it for ready until the
@@ -51,19 +53,16 @@ pub(crate) fn on_spec_change(object: &mut Value) {
     }
 }
 
+/// A TaskGroup has its conditions in the same place.
 fn replace(object: &mut Value, wanted: Option<Condition>) {
-    let wanted = wanted.map(|wanted| json!(wanted));
-    if let Some(Value::Array(all)) = object
-        .get_mut("status")
-        .and_then(|own| own.get_mut("conditions"))
-    {
-        all.retain(|one| !matches!(one["type"].as_str(), Some(RECONCILING | STALLED)));
-        all.extend(wanted);
+    let conditions = field!(Task, status?.conditions);
+    if let Some(Value::Array(all)) = conditions.json_mut(object) {
+        all.retain(|condition| !matches!(condition["type"].as_str(), Some(RECONCILING | STALLED)));
+        all.extend(wanted.map(|wanted| json!(wanted)));
     } else if let Some(wanted) = wanted
-        && let status @ (Value::Object(_) | Value::Null) = &mut object["status"]
-        && let all @ Value::Null = &mut status["conditions"]
+        && !conditions.is_set(object)
     {
-        *all = vec![wanted].into();
+        conditions.set(object, [wanted]);
     }
 }
 

@@ -2,17 +2,20 @@
 //! `creationTimestamp` cannot do that, because it has a resolution of one second.
 
 use jiff::SignedDuration;
-use manifests::kinds::GROUP;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::kinds::{GROUP, Task};
 use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::draft::DraftObject;
+use crate::field::{Field, field};
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::TaskFields;
 use crate::write::WriteContext;
 
-const FIELD: &str = "queuedAt";
+/// A TaskGroup has it in the same place.
+const QUEUED_AT: Field<MicroTime> = field!(Task, status?.queued_at?);
 
 #[derive(Deserialize)]
 struct QueuedGroupJson {
@@ -22,7 +25,7 @@ struct QueuedGroupJson {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct QueuedGroupStatusJson {
-    queued_at: String,
+    queued_at: MicroTime,
 }
 
 /// Sets the time of a new object. The objects of one transaction get consecutive microseconds.
@@ -41,18 +44,13 @@ pub(super) fn assign(staged: &StagedTxn, context: &mut WriteContext<'_>, object:
         None => {
             let time = context.now + SignedDuration::from_micros(context.queued_count);
             context.queued_count += 1;
-            format!("{time:.6}")
+            MicroTime(time)
         }
     };
-    object.json_mut()["status"][FIELD] = time.into();
+    QUEUED_AT.set(object.json_mut(), time);
 }
 
 /// Undoes any change of the time in a write of the status.
 pub(super) fn restore(object: &mut Value, old: &Value) {
-    match (old["status"].get(FIELD), object.get_mut("status")) {
-        (Some(time), Some(Value::Object(_)) | None) => object["status"][FIELD] = time.clone(),
-        (None, Some(Value::Object(status))) => _ = status.remove(FIELD),
-        // Validation rejects a status that is not an object.
-        (Some(_) | None, Some(_) | None) => {}
-    }
+    QUEUED_AT.copy(old, object);
 }

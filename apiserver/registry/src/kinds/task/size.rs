@@ -1,24 +1,28 @@
 //! The resources of a multi-container task: the sum of its containers' requests, unless the task
 //! sets its own.
 
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{Task, TaskSpec};
 use manifests::resources::ResourceList;
 use manifests::{codec, sizes};
 use serde_json::{Map, Value, json};
 
+use crate::field::{Field, field};
 use crate::task_fields::{TaskFields, decode_spec};
 
 type SizeFn = fn(&TaskSpec) -> ResourceList;
 
 /// The fields, and how each is computed.
-const SIZES: [(&str, SizeFn); 2] = [("resources", sizes::resources), ("limits", sizes::limits)];
+const SIZES: [(Field<ResourceList>, SizeFn); 2] = [
+    (field!(TaskSpec, resources), sizes::resources),
+    (field!(TaskSpec, limits), sizes::limits),
+];
 
 /// Fills in `resources` and `limits` where they are absent. If they still equal the containers'
 /// previous sum, they are recomputed, and removed with the last container.
 pub(crate) fn complete(object: &mut Value, old: &Value) {
     let is_several = has_containers(object);
-    let previous = &old["spec"];
-    let Some(fields) = object.get_mut("spec") else {
+    let previous = field!(Task, spec).json(old);
+    let Some(fields) = field!(Task, spec).json_mut(object) else {
         return;
     };
     if !(is_several || has_containers(old)) || fields == previous {
@@ -30,8 +34,8 @@ pub(crate) fn complete(object: &mut Value, old: &Value) {
     };
     let before = decode_spec(old);
     for (field, compute) in SIZES {
-        let has = &fields[field];
-        let had = &previous[field];
+        let has = field.json(fields);
+        let had = field.json(previous);
         let is_absent = has.is_null() || has.as_object().is_some_and(Map::is_empty);
         let was_computed = || {
             let before = before.as_ref().map(|before| json!(compute(before)));
@@ -45,12 +49,10 @@ pub(crate) fn complete(object: &mut Value, old: &Value) {
         } else {
             ResourceList::default()
         };
-        if let Some(spec) = fields.as_object_mut() {
-            if size.is_empty() {
-                spec.remove(field);
-            } else {
-                spec.insert(field.to_owned(), json!(size));
-            }
+        if size.is_empty() {
+            field.remove(fields);
+        } else {
+            field.set(fields, size);
         }
     }
 }

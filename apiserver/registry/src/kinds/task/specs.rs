@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use manifests::kinds::{GroupMember, Task, TaskGroup, TaskSpec};
 use objects::registry::ResourceDescriptor;
 use serde_json::Value;
 
+use crate::field::{Field, field};
 use crate::kinds::ObjectChange;
 
-pub(crate) const NAMESPACE_USER: &str = "namespaceUser";
+pub(crate) const NAMESPACE_USER: Field<bool> = field!(TaskSpec, namespace_user?);
 
 /// The spec of a task in an object.
 pub(crate) struct EmbeddedTaskSpec<'a> {
@@ -25,29 +27,32 @@ pub(crate) fn all<'a>(
     object: &'a Value,
     old: Option<&'a Value>,
 ) -> Vec<EmbeddedTaskSpec<'a>> {
-    let now = &object["spec"];
-    let before = old.map(|old| &old["spec"]);
     if resource.kind == "Task" {
+        let spec = field!(Task, spec);
         return vec![EmbeddedTaskSpec {
             pointer: "/spec".to_owned(),
             path: "spec".to_owned(),
-            now,
-            before,
+            now: spec.json(object),
+            before: old.map(|old| spec.json(old)),
         }];
     }
-    let known: BTreeMap<_, _> = before.into_iter().flat_map(members).collect();
+    let known: BTreeMap<_, _> = old.into_iter().flat_map(members).collect();
     let member = |(n, (name, now))| EmbeddedTaskSpec {
         pointer: format!("/spec/tasks/{n}/spec"),
         path: format!("spec.tasks[{n}].spec"),
         now,
         before: known.get(&name).copied(),
     };
-    members(now).enumerate().map(member).collect()
+    members(object).enumerate().map(member).collect()
 }
 
-fn members(group_spec: &Value) -> impl Iterator<Item = (Option<&str>, &Value)> {
-    let entries = group_spec["tasks"].as_array().into_iter().flatten();
-    entries.map(|entry| (entry["name"].as_str(), &entry["spec"]))
+/// Returns the name and the spec of each entry.
+fn members(group: &Value) -> impl Iterator<Item = (Option<&str>, &Value)> {
+    let entries = field!(TaskGroup, spec.tasks).items(group);
+    entries.iter().map(|entry| {
+        let name = field!(GroupMember, name).text(entry);
+        (name, field!(GroupMember, spec).json(entry))
+    })
 }
 
 /// Keeps `namespaceUser: true` if an update leaves it out. Otherwise an administrator who applies a
@@ -57,11 +62,13 @@ pub(super) fn keep_namespace_user(change: &ObjectChange<'_>, object: &mut Value)
         return;
     }
     let specs = all(change.resource, object, change.old).into_iter();
-    let confined = specs.filter(|spec| spec.before.is_some_and(|old| old[NAMESPACE_USER] == true));
+    let confined = specs.filter(|spec| spec.before.is_some_and(|old| NAMESPACE_USER.is_true(old)));
     let pointers: Vec<String> = confined.map(|spec| spec.pointer).collect();
     for pointer in pointers {
-        if let Some(Value::Object(spec)) = object.pointer_mut(&pointer) {
-            spec.entry(NAMESPACE_USER).or_insert(true.into());
+        if let Some(spec) = object.pointer_mut(&pointer)
+            && !NAMESPACE_USER.has_key(spec)
+        {
+            NAMESPACE_USER.set(spec, true);
         }
     }
 }

@@ -6,15 +6,15 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::codec;
-use manifests::kinds::{GROUP, MesosTask, TaskStatus};
+use manifests::kinds::{GROUP, Task, TaskStatus};
 use manifests::lifecycle::TaskState;
 use mesos::{check_status, launch, network_status, status};
 use objects::{keys, metadata, object};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use crate::field::{Field, field};
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 
@@ -22,10 +22,11 @@ use crate::task_fields::decode_status;
 /// newest.
 const UPDATES_MAX: usize = 64;
 
+const UPDATES: Field<Vec<Value>> = field!(Task, status?.updates);
+
 /// Appends the state changes of a write to `status.updates`.
 pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
-    let mesos = &object["spec"]["mesos"];
-    let info = &mesos["task"];
+    let info = field!(Task, spec.mesos?.task).json(object);
     if !info.is_object() || without_updates(object).eq(without_updates(old)) {
         return;
     }
@@ -84,7 +85,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     if new_updates.is_empty() {
         return set_updated_at(object, before.updated_at.as_ref());
     }
-    let mesos: MesosTask = codec::from_value(mesos).unwrap_or_default();
+    let mesos = field!(Task, spec.mesos?).get(object).unwrap_or_default();
     set_updated_at(object, now.updated_at.as_ref());
     for update in &mut new_updates {
         network_status::add(update, &now, &mesos);
@@ -93,27 +94,24 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     updates.extend(new_updates.into_iter().map(Value::from));
     let surplus = updates.len().saturating_sub(UPDATES_MAX);
     updates.drain(..surplus);
-    object["status"]["updates"] = updates.into();
+    UPDATES.set_json(object, updates.into());
 }
 
 /// Removes the updates that the framework has acknowledged, from a task that is written anyway.
 pub(crate) fn trim_acknowledged(staged: &StagedTxn, key: &Bytes, task: &mut Value) {
-    if task["status"]["updates"].get(0).is_none() {
+    if UPDATES.items(task).is_empty() {
         return;
     }
-    let framework = task["spec"]["framework"].as_str().unwrap_or_default();
+    let framework = field!(Task, spec.framework).text(task).unwrap_or_default();
     let uuids = acknowledged_uuids(staged, key, framework).unwrap_or_default();
     if uuids.is_empty() {
         return;
     }
-    let Some(status) = task["status"].as_object_mut() else {
-        return;
-    };
 
-    if let Some(updates) = status["updates"].as_array_mut() {
+    if let Some(Value::Array(updates)) = UPDATES.json_mut(task) {
         updates.retain(|update| !uuids.iter().any(|it| update["uuid"] == *it.uuid));
         if updates.is_empty() {
-            status.remove("updates");
+            UPDATES.remove(task);
         }
     }
 }
@@ -156,8 +154,12 @@ fn acknowledged_uuids(
 
 /// Returns the fields of the status that an acknowledgement leaves unchanged.
 fn without_updates(task: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let fields = task["status"].as_object().into_iter().flatten();
-    fields.filter(|(name, _)| *name != "updates")
+    let fields = field!(Task, status).json(task).as_object();
+    let updates = field!(TaskStatus, updates).path();
+    fields
+        .into_iter()
+        .flatten()
+        .filter(move |(name, _)| *name != updates)
 }
 
 /// Returns when a change happened: the agent's time for a start, and otherwise that of the write.
@@ -170,12 +172,7 @@ fn event_time(before: &TaskStatus, now: &TaskStatus, at: Timestamp) -> MicroTime
 }
 
 fn set_updated_at(object: &mut Value, at: Option<&MicroTime>) {
-    if let Some(status) = object["status"].as_object_mut() {
-        match at {
-            Some(at) => status.insert("updatedAt".to_owned(), json!(at)),
-            None => status.remove("updatedAt"),
-        };
-    }
+    field!(Task, status?.updated_at?).set_or_remove(object, at.cloned());
 }
 
 /// Returns true if a framework is notified of this change. It already knows that a task is Staging.
@@ -198,6 +195,8 @@ fn update_uuid(seed: &str, state: TaskState) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn queue_updates(object: &mut Value, old: &Value) {

@@ -7,7 +7,8 @@ use jiff::Timestamp;
 use manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause, ReviewedTask};
 use manifests::codec;
 use manifests::kinds::{
-    Acceptance, Launched, OfferPhase, OfferSpec, OfferStatus, RunTerms, Task, TaskSpec, TaskStatus,
+    Acceptance, Launched, Offer, OfferPhase, OfferSpec, OfferStatus, RunTerms, Task, TaskSpec,
+    TaskStatus,
 };
 use manifests::resources::Resources;
 use manifests::schema::FieldErrorReason;
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 use super::fit;
 
 use super::placement::{TaskPlacement, status_before};
+use crate::field::field;
 use crate::write::LaunchedGang;
 
 /// The default `refuse_seconds` of the offer filter, as in Mesos.
@@ -36,9 +38,9 @@ pub(crate) struct StoredOffer {
 
 impl StoredOffer {
     pub(super) fn decode(object: Arc<Value>) -> Result<Self, StatusError> {
-        let status: Option<OfferStatus> = decoded(codec::from_value(&object["status"]))?;
+        let status = decoded(field!(Offer, status).decode(&object))?;
         Ok(Self {
-            spec: decoded(codec::from_value(&object["spec"]))?,
+            spec: decoded(field!(Offer, spec).decode(&object))?,
             phase: status.unwrap_or_default().phase,
             object,
         })
@@ -52,9 +54,9 @@ impl StoredOffer {
         metadata::text(&self.object, "namespace")
     }
 
-    pub(super) fn with_status(&self, status: Value) -> Value {
+    pub(super) fn with_status(&self, status: OfferStatus) -> Value {
         let mut offer = Value::clone(&self.object);
-        offer["status"] = status;
+        field!(Offer, status?).set(&mut offer, status);
         offer
     }
 }
@@ -129,7 +131,9 @@ impl TaskToBind {
             let cause = StatusCause::invalid_because(format!("tasks[{n}].{field}"), error);
             BindError::Invalid(vec![cause])
         };
-        let spec = codec::from_value(&task["spec"]).map_err(|error| invalid("spec", error))?;
+        let spec = field!(Task, spec)
+            .decode(&task)
+            .map_err(|error| invalid("spec", error))?;
         let before = status_before(&task, &spec).map_err(|error| invalid("status", error))?;
         Ok(Self { task, spec, before })
     }
@@ -294,15 +298,19 @@ fn mark_accepted(
         accepted_with: None,
         refuse_seconds: Some(refuse_seconds(acceptance.refuse_seconds)),
     };
-    let mut status = json!(status);
+    let mut main = offer.with_status(status);
     if tasks.is_empty() {
         // Clients find the list in every accepted offer.
-        status["launched"] = json!([]);
+        field!(Offer, status?.launched).set(&mut main, Vec::new());
     }
-    let joined = || json!({"phase": "Accepted", "acceptedWith": offer.name()});
+    let joined = || OfferStatus {
+        phase: OfferPhase::Accepted,
+        accepted_with: Some(offer.name().to_owned()),
+        ..OfferStatus::default()
+    };
     let additional = accepted.additional.iter();
     let additional = additional.map(|other| other.with_status(joined()));
-    additional.chain([offer.with_status(status)]).collect()
+    additional.chain([main]).collect()
 }
 
 /// Checks that the offer is open.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use manifests::kinds::{RunTerms, TaskSpec};
+use manifests::kinds::{RunTerms, Task, TaskSpec};
 use manifests::ports::{self, TaskAllocation};
 use manifests::resources::Ranges;
 use manifests::schema::FieldErrorReason;
@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::bind::check_pending;
 use super::placement::{TaskPlacement, status_before};
 use super::{conflict, waiting};
+use crate::field::field;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 use crate::verbs::PlannedResult;
@@ -27,7 +28,12 @@ use crate::write::{ObjectWrite, WriteContext};
 /// The fields that a binding reads or changes, besides the status.
 const FIELDS: FieldNames<'_> = FieldNames {
     metadata: &["deletionTimestamp", "finalizers", "generation", "name"],
-    spec: &["agent", "pod", "pool", "reservation"],
+    spec: &[
+        field!(TaskSpec, agent).path(),
+        field!(TaskSpec, pod).path(),
+        field!(TaskSpec, pool).path(),
+        field!(TaskSpec, reservation).path(),
+    ],
 };
 
 /// The request body.
@@ -106,7 +112,7 @@ pub(crate) fn bind(
         .map_err(|error| invalid("status", format!("Invalid value: {error}")))?;
     check_pending(&task, &spec, &before, context.now)
         .map_err(|refusal| conflict(write, refusal))?;
-    let is_waiting_launch = spec.mesos.is_some() && task["status"]["choice"].is_object();
+    let is_waiting_launch = spec.mesos.is_some() && field!(Task, status?.choice).is_set(&task);
     let (taken, reserved) = if is_waiting_launch {
         waiting::start(staged, write, context, (&task, &spec))?
     } else {
@@ -172,7 +178,7 @@ fn complete(
         bind_claims(staged, context, &mut whole)?;
         staged.put(key, whole);
     } else if spec.pod.is_some() {
-        spec.agent = bound["spec"]["agent"].as_str().map(str::to_owned);
+        spec.agent = field!(Task, spec.agent?).get(bound);
         staged.decoded_mut(key).run = decode_status(bound).map(|status| Box::new((spec, status)));
     }
     Ok(())

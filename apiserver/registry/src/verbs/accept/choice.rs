@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use manifests::accept::{self, POOL_ANNOTATION, RefusalCause};
-use manifests::kinds::{AgentChoice, Framework, GROUP, Scheduler, TaskSpec};
-use manifests::{codec, names};
+use manifests::kinds::{AgentChoice, Framework, GROUP, Scheduler, Task, TaskSpec};
+use manifests::names;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::bind::check_pending;
 use super::placement::status_before;
 use super::{body, conflict, with_cause};
+use crate::field::field;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::{PlannedResult, versions};
 use crate::write::{ObjectWrite, WriteContext};
@@ -34,7 +35,9 @@ pub(crate) fn choose(
         found => Arc::unwrap_or_clone(found?),
     };
     let (request, warnings) = body::choice_request(write)?;
-    let spec: TaskSpec = codec::from_value(&task["spec"]).map_err(StatusError::internal)?;
+    let spec = field!(Task, spec)
+        .decode(&task)
+        .map_err(StatusError::internal)?;
     let status = status_before(&task, &spec).map_err(StatusError::internal)?;
 
     let is_other_task = request
@@ -66,15 +69,11 @@ pub(crate) fn choose(
         StatusError::invalid(&resource.group, &resource.kind, &write.name, vec![cause])
     })?;
 
-    if task["status"]["choice"] != json!(choice)
-        && let Some(status) = task["status"].as_object_mut()
-    {
+    let field = field!(Task, status?.choice?);
+    if *field.json(&task) != json!(choice) {
         // The explanation was for the earlier choice. A new one shows the scheduler that this one waits.
-        status.remove("waiting");
-        match choice {
-            Some(choice) => status.insert("choice".to_owned(), json!(choice)),
-            None => status.remove("choice"),
-        };
+        field!(Task, status?.waiting).remove(&mut task);
+        field.set_or_remove(&mut task, choice);
     }
     staged.put(&write.key(), task);
     Ok(PlannedResult::stored(write, 200, write.key(), warnings))

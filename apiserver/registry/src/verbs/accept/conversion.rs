@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use manifests::kinds::{
-    Acceptance, AcceptedTask, Conversion, GROUP, OfferSpec, Reservation, VolumeObject,
+    Acceptance, AcceptedTask, Conversion, Framework, GROUP, OfferSpec, Reservation, VolumeObject,
 };
 use manifests::resources::{DISK, Milli, Resources};
 use objects::status::StatusCause;
@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::bind::StoredOffer;
+use crate::field::field;
 use crate::staged_txn::StagedTxn;
 use crate::write::ObjectWrite;
 
@@ -168,12 +169,10 @@ impl<'a> OfferedObjects<'a> {
         ))
     }
 
-    fn patch_status(&mut self, plural: &str, name: &str, fields: &Value) -> Option<()> {
+    fn edit(&mut self, plural: &str, name: &str, change: impl FnOnce(&mut Value)) -> Option<()> {
         let key = keys::object(GROUP, plural, Some(self.namespace), name);
         let mut object = Value::clone(&*self.staged.read(&key)?);
-        for (field, value) in fields.as_object()? {
-            object["status"][field] = value.clone();
-        }
+        change(&mut object);
         self.staged.put(&key, object);
         Some(())
     }
@@ -220,8 +219,11 @@ impl<'a> OfferedObjects<'a> {
         if spec.task.is_none() || spec.lend || !accepted.iter().zip(tasks).any(is_barred) {
             self.sources.insert(source);
         }
-        let status = json!({"phase": "Bound", "bound": 1, "agents": agents});
-        self.patch_status("reservations", name, &status)?;
+        self.edit("reservations", name, |reservation| {
+            field!(Reservation, status?.phase?).set(reservation, "Bound");
+            field!(Reservation, status?.bound).set(reservation, 1_u32);
+            field!(Reservation, status?.agents).set(reservation, agents);
+        })?;
         metadata.generation
     }
 
@@ -249,7 +251,9 @@ impl<'a> OfferedObjects<'a> {
         }
         let (before, after) = self.volume_sizes(name);
         add_disk(taken, after.saturating_sub(before));
-        self.patch_status("volumes", name, &json!({"allocated": spec.size}))?;
+        self.edit("volumes", name, |volume| {
+            field!(VolumeObject, status?.allocated?).set(volume, spec.size);
+        })?;
         metadata.generation
     }
 }
@@ -280,13 +284,14 @@ pub(super) fn record_operations(
     let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), framework);
     let Some(stored) = staged
         .read(&key)
-        .filter(|stored| !stored["spec"]["mesos"].is_null())
+        .filter(|stored| field!(Framework, spec.mesos).is_set(stored))
     else {
         return;
     };
     let mut framework = Value::clone(&stored);
-    let known = &mut framework["status"]["operations"];
-    let all = Vec::from_iter(known.as_array().into_iter().flatten().chain(results));
-    *known = json!(all.get(all.len().saturating_sub(OPERATIONS_MAX)..));
+    let operations = field!(Framework, status?.operations);
+    let mut all = [operations.items(&stored), results].concat();
+    all.drain(..all.len().saturating_sub(OPERATIONS_MAX));
+    operations.set_json(&mut framework, all.into());
     staged.put(&key, framework);
 }

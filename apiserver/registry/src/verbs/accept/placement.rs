@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::Condition;
-use manifests::kinds::{Process, RunSummary, RunTerms, TaskSpec, TaskStatus};
+use manifests::kinds::{Process, RunSummary, RunTerms, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use manifests::ports::TaskAllocation;
 use manifests::resources::ResourceList;
 use objects::metadata;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use crate::field::field;
 use crate::kinds::task::progress;
 pub(crate) use crate::task_fields::AGENT_FINALIZER;
 
@@ -50,10 +51,11 @@ pub(crate) fn status_before(task: &Value, spec: &TaskSpec) -> serde_json::Result
         process: Option<Process>,
         earlier_runs: Vec<RunSummary>,
     }
-    let status: Option<StatusBefore> = manifests::codec::from_value(&task["status"])?;
+    let status: Option<StatusBefore> =
+        manifests::codec::from_value(field!(Task, status).json(task))?;
     let status = status.unwrap_or_default();
     let conditions: Option<Vec<Condition>> = match spec.after {
-        Some(_) => manifests::codec::from_value(&task["status"]["conditions"])?,
+        Some(_) => manifests::codec::from_value(field!(Task, status?.conditions).json(task))?,
         None => None,
     };
     Ok(TaskStatus {
@@ -79,15 +81,9 @@ impl TaskPlacement<'_> {
         before: &TaskStatus,
         now: Timestamp,
     ) -> Value {
-        if let Some(spec) = task["spec"].as_object_mut() {
-            spec.insert("agent".to_owned(), self.agent.into());
-            for (field, value) in [("reservation", self.reservation), ("pool", self.pool)] {
-                match value {
-                    Some(value) => spec.insert(field.to_owned(), value.into()),
-                    None => spec.remove(field),
-                };
-            }
-        }
+        field!(Task, spec.agent?).set(&mut task, self.agent);
+        field!(Task, spec.reservation?).set_or_remove(&mut task, self.reservation);
+        field!(Task, spec.pool?).set_or_remove(&mut task, self.pool);
         let mut process = lifecycle::process_at_bind(spec, before);
         self.allocation.record_ports(&mut process);
         process.reserved.clone_from(self.reserved);
@@ -113,7 +109,7 @@ impl TaskPlacement<'_> {
             conditions: vec![scheduled],
             ..TaskStatus::default()
         };
-        task["status"] = json!(status);
+        field!(Task, status?).set(&mut task, status);
         progress::on_state_change(&mut task, &Value::Null);
         let mut finalizers = metadata::finalizers(&task);
         if !finalizers

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::accept::RefusalCause;
-use manifests::kinds::{Acceptance, AgentChoice, OfferSpec, TaskSpec};
+use manifests::kinds::{Acceptance, AgentChoice, Launched, Offer, OfferSpec, Task, TaskSpec};
 use manifests::lifecycle;
 use manifests::ports::TaskAllocation;
 use manifests::resources::ResourceList;
@@ -18,8 +18,9 @@ use serde_json::{Value, json};
 use super::bind::BindResult;
 use super::{AcceptContext, conflict};
 use crate::admission::quota;
+use crate::field::field;
 use crate::staged_txn::StagedTxn;
-use crate::task_fields::{TaskFields, decode_status};
+use crate::task_fields::decode_status;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// The new tasks of a Mesos framework's accept, by their index in it.
@@ -101,12 +102,9 @@ impl MesosLaunches {
         let mut uids = BTreeSet::new();
         for (at, mut task) in self.waiting {
             uids.insert(metadata::text(&task, "uid").to_owned());
-            task["status"]["choice"] = json!(choice);
-            for field in ["process", "ports"] {
-                if let Some(value) = bound.tasks[at]["status"].get(field) {
-                    task["status"][field] = value.clone();
-                }
-            }
+            field!(Task, status?.choice?).set(&mut task, choice.clone());
+            field!(Task, status?.process).copy(&bound.tasks[at], &mut task);
+            field!(Task, status?.ports).copy(&bound.tasks[at], &mut task);
             bound.tasks[at] = task;
             bound.reviewed[at]
                 .task
@@ -116,8 +114,12 @@ impl MesosLaunches {
         }
 
         let main = bound.offers.last_mut();
-        if let Some(launched) = main.and_then(|offer| offer["status"]["launched"].as_array_mut()) {
-            launched.retain(|task| task["uid"].as_str().is_none_or(|uid| !uids.contains(uid)));
+        let launched = main.and_then(|offer| field!(Offer, status?.launched).json_mut(offer));
+        if let Some(Value::Array(launched)) = launched {
+            launched.retain(|task| {
+                let uid = field!(Launched, uid).text(task);
+                uid.is_none_or(|uid| !uids.contains(uid))
+            });
         }
         let starting = self.starting.into_iter();
         starting
@@ -162,8 +164,10 @@ pub(super) fn start(
 /// Returns the units of the `new` tasks, in order. An executor is in none, unless it has no task.
 fn units<'a>(tasks: &'a [Value], new: &BTreeMap<&str, usize>) -> Vec<LaunchUnit<'a>> {
     let executor_of = |at: usize| {
-        let parent = || TaskFields::of(&tasks[at]).spec.mesos.parent;
-        tasks[at]["spec"]["executor"].as_str().or_else(parent)
+        let parent = || field!(Task, spec.mesos?.parent?).text(&tasks[at]);
+        field!(Task, spec.executor?)
+            .text(&tasks[at])
+            .or_else(parent)
     };
     let mut members: BTreeSet<usize> = new.values().copied().collect();
     for executor in new.values().filter_map(|at| new.get(executor_of(*at)?)) {

@@ -8,8 +8,7 @@
 //! | no such task | `pods.rs` recreates it, or else the agent stops the run |
 
 use jiff::Timestamp;
-use manifests::codec;
-use manifests::kinds::{RunTerms, RunTime, TaskSpec, TaskStatus};
+use manifests::kinds::{RunTerms, RunTime, Task, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::TaskAllocation;
 use manifests::resources::Ranges;
@@ -17,6 +16,7 @@ use manifests::wire::KnownRun;
 use objects::metadata;
 use serde_json::Value;
 
+use crate::field::field;
 use crate::task_fields::TaskFields;
 use crate::verbs::accept::placement::{TaskPlacement, status_before};
 
@@ -88,7 +88,7 @@ pub(super) fn adopt(
     agent: &str,
     now: Timestamp,
 ) -> Result<Value, serde_json::Error> {
-    let spec = codec::from_value::<TaskSpec>(&task["spec"])?;
+    let spec = field!(Task, spec).decode(&task)?;
     let before = TaskStatus {
         attempt: run.attempt,
         ..status_before(&task, &spec)?

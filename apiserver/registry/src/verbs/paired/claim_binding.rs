@@ -13,7 +13,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::codec;
 use manifests::csi::{self, SELECTED_NODE_ANNOTATION};
 use manifests::kinds::{
-    BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, VolumeObject, VolumeSpec, VolumeStatus,
+    BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, Volume, VolumeObject, VolumeSpec,
+    VolumeStatus,
 };
 use manifests::selector::matches_node;
 use manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms};
@@ -23,10 +24,11 @@ use manifests::storage::{
 };
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
 use super::{claim_import, new_metadata, put, read, restored_claim, retained_volume};
+use crate::field::field;
 use crate::plugins::pool_access;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
@@ -50,8 +52,8 @@ pub(crate) fn bind_claims(
     context: &mut WriteContext<'_>,
     bound: &mut Value,
 ) -> Result<(), StatusError> {
-    let mut volumes = bound["spec"]["volumes"].as_array().into_iter().flatten();
-    if volumes.all(|volume| volume["persistentVolumeClaim"].is_null()) {
+    let mut volumes = field!(Task, spec.volumes).items(bound).iter();
+    if volumes.all(|volume| !field!(Volume, persistent_volume_claim).is_set(volume)) {
         return Ok(());
     }
     let Task { metadata, spec, .. } = codec::from_value(bound).map_err(StatusError::internal)?;
@@ -74,7 +76,7 @@ pub(crate) fn bind_claims(
             let text = format!("its claim {name} {problem}");
             StatusError::conflict(&tasks, metadata.name.as_deref().unwrap_or_default(), &text)
         })?;
-        bound["status"]["process"]["claims"][name] = json!(found);
+        field!(Task, status?.process?.claims).insert(bound, name, &found);
     }
     Ok(())
 }
@@ -145,11 +147,8 @@ impl ClaimingTask<'_> {
         let mut claim: PersistentVolumeClaim = read(staged, &key).ok_or("does not exist")?;
         storage::check_usable(&claim, reference, self.pod_uid)?;
         // Only the agent of a local volume makes a bound task wait for the data.
-        if storage::awaits_import(&claim) {
-            if !claim_import::is_local(staged, &claim) {
-                return Err(AWAITS_DATA_PROBLEM.to_owned());
-            }
-            claim_import::check_agent(staged, self.agent)?;
+        if storage::awaits_import(&claim) && !claim_import::is_local(staged, &claim) {
+            return Err(AWAITS_DATA_PROBLEM.to_owned());
         }
         if self.select_for_plugin(staged, &mut claim)? {
             put(staged, &key, &claim);
@@ -272,7 +271,6 @@ impl ClaimingTask<'_> {
         data.metadata = new_metadata(context, Some(VOLUME_NAMESPACE), &name);
         data.metadata.finalizers = Some(vec![VOLUME_FINALIZER.to_owned()]);
         if storage::awaits_import(claim) {
-            claim_import::check_agent(staged, self.agent)?;
             let annotation = (AWAITS_IMPORT_ANNOTATION.to_owned(), "true".to_owned());
             data.metadata.annotations = Some([annotation].into());
         }
