@@ -54,13 +54,12 @@ const GUARD_STEPS: [&str; 8] = [
 ];
 
 /// The other such steps, which restrict no user, or have a counterpart for Tasks.
-const OTHER_STEPS: [&str; 13] = [
+const OTHER_STEPS: [&str; 12] = [
     "variables::check_pod",
     "submitter::check_ephemeral_containers",
     "annotations::warn",
     "run_time::warn_of_maximum",
     "run_time::check_pod",
-    "namespace_uid::check_pod",
     "agent::check_owner",
     "storage::default_class",
     "storage::drop_late_import",

@@ -99,7 +99,7 @@ fn a_host_command_keeps_its_uid_until_its_process_changes() {
 }
 
 #[test]
-fn an_annotation_of_an_earlier_release_gives_no_uid() {
+fn an_annotation_without_its_record_gives_no_uid() {
     let mut fixture = with_uid();
     let removed = fixture.plan(|staged, _| {
         staged.remove(&keys::namespace_uid(2000));
@@ -107,6 +107,7 @@ fn an_annotation_of_an_earlier_release_gives_no_uid() {
     });
     removed.unwrap();
     for one in [task("t", &json!({})), process_pod()] {
-        assert_rejected(fixture.create(&one), "set it again");
+        fixture.create(&one).unwrap();
     }
+    assert_eq!(uids(&fixture), json!([null, null]));
 }
