@@ -5,7 +5,7 @@ use client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{API_VERSION, Framework, Offer, Refusal};
+use manifests::kinds::{API_VERSION, Offer, Refusal};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -14,14 +14,14 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 const JSON: &str = "application/json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// The removal of the first item of `list` in a task's status, provided that the item's `field`
-/// still equals `value`.
+/// The removal of the first items of `list` in a task's status, provided that their `field`
+/// still has these `values`.
 #[derive(Debug)]
 pub(crate) struct Dequeue {
     pub(crate) task: String,
     pub(crate) list: &'static str,
     pub(crate) field: &'static str,
-    pub(crate) value: String,
+    pub(crate) values: Vec<String>,
     /// Dropped once the removal has been stored, or has failed.
     pub(crate) _pending: TaskTrackerToken,
 }
@@ -29,10 +29,14 @@ pub(crate) struct Dequeue {
 impl Dequeue {
     fn patch(&self) -> Value {
         let first = format!("/status/{}/0", self.list);
-        json!([
-            {"op": "test", "path": format!("{first}/{}", self.field), "value": self.value},
-            {"op": "remove", "path": first},
-        ])
+        let field = format!("{first}/{}", self.field);
+        let steps = |value: &String| {
+            [
+                json!({"op": "test", "path": field, "value": value}),
+                json!({"op": "remove", "path": first}),
+            ]
+        };
+        self.values.iter().flat_map(steps).collect()
     }
 }
 
@@ -79,19 +83,20 @@ impl SubresourceClient {
         framework: &str,
         stream: &str,
         revision: u64,
-    ) -> Result<Framework, Error> {
+    ) -> Result<(), Error> {
         let patch = json!([
             {"op": "test", "path": "/status/connection/stream", "value": stream},
             {"op": "add", "path": "/status/acknowledgedRevision", "value": revision},
         ]);
         let path = format!("frameworks/{framework}/status");
-        self.send("PATCH", &path, JSON_PATCH, &patch).await
+        let sent = self.send::<IgnoredAny>("PATCH", &path, JSON_PATCH, &patch);
+        sent.await.map(drop)
     }
 
     /// Applies one removal.
     ///
     /// # Errors
-    /// 404 if the task no longer exists, 422 if the first item is a different one.
+    /// 404 if the task no longer exists, 422 if it starts with other items.
     pub(crate) async fn dequeue(&self, removal: &Dequeue) -> Result<(), Error> {
         let path = format!("tasks/{}/status", removal.task);
         let sent = self

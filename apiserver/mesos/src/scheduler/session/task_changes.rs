@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 
 use manifests::kinds::{Letter, Task};
 use manifests::lifecycle::TaskState;
-use mesos::message::MesosTaskStatus;
 use mesos::status;
 
 use super::{
     GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
     SessionTask,
 };
-use crate::scheduler::{events, revision_of};
+use crate::scheduler::events;
 
 impl SchedulerSession {
     /// Handles the start of a relist of the framework's tasks. Marks all known tasks as stale.
@@ -89,8 +88,8 @@ impl SchedulerSession {
         } else {
             known.id.clone_from(&id);
             self.names_by_id.insert(id, name.clone());
-            effects.extend(self.read_updates(&name, task, now_ms));
-            effects.extend(self.next_update(&name, now_ms));
+            self.read_updates(&name, task, now_ms);
+            effects.extend(self.advance_updates(&name, now_ms));
         }
         let failed = task_status.state.is_terminal() && task_status.state != TaskState::Finished;
         if failed
@@ -100,25 +99,6 @@ impl SchedulerSession {
             effects.extend(self.kill_failed_groups());
         }
         effects
-    }
-
-    /// Splits the updates of a new version of a task into the acknowledged and the open ones.
-    fn read_updates(&mut self, name: &str, task: &Task, now_ms: u64) -> Option<SessionEffect> {
-        let state = &mut self.acknowledgements;
-        let known = self.tasks.entry(name.to_owned()).or_default();
-        state.remove(name, known);
-        known.revision = revision_of(task);
-        known.has_executor = task.spec.executor.is_some();
-        state.newest = state.newest.max(known.revision);
-        let stored = task.status.as_ref().map_or(&[][..], |it| &it.updates);
-        known.updates = stored.iter().cloned().map(MesosTaskStatus::from).collect();
-        let oldest = known.updates.first().and_then(|update| update.uuid.clone());
-        let is_acknowledged = known.revision <= state.stored || known.acknowledged == oldest;
-        known.acknowledged = if is_acknowledged { oldest } else { None };
-        if known.acknowledged.is_some() {
-            known.updates.remove(0);
-        }
-        state.insert(name, known, now_ms)
     }
 
     /// Kills the remaining tasks of groups in which a task failed.
@@ -149,18 +129,26 @@ impl SchedulerSession {
         let names: Vec<String> = self.tasks.keys().cloned().collect();
         let sent = names
             .iter()
-            .filter_map(|name| self.next_update(name, now_ms));
+            .flat_map(|name| self.advance_updates(name, now_ms));
         sent.collect()
     }
 
+    /// Returns what is due for a task's status updates now.
+    pub(super) fn advance_updates(&mut self, name: &str, now_ms: u64) -> Vec<SessionEffect> {
+        let mut effects = Vec::from_iter(self.next_update(name, now_ms));
+        if let Some(task) = self.tasks.get(name) {
+            effects.extend(self.acknowledgements.urgent_removal(name, task, now_ms));
+        }
+        effects
+    }
+
     /// Sends the task's oldest unacknowledged status update. Does nothing if that update was
-    /// already sent and its resend is not due yet, or the previous one is not removed yet.
+    /// already sent and its resend is not due yet.
     pub(super) fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
         if self.holds_updates {
             return None;
         }
-        let task = self.tasks.get_mut(name);
-        let task = task.filter(|it| it.acknowledged.is_none())?;
+        let task = self.tasks.get_mut(name)?;
         let update = task.updates.first()?;
         let uuid = update.uuid.clone().unwrap_or_default();
         let backoff_ms = match &task.last_sent {
@@ -174,11 +162,12 @@ impl SchedulerSession {
             resend_at_ms: now_ms.saturating_add(backoff_ms),
             backoff_ms,
         });
-        match sent {
-            Some(status) => Some(SessionEffect::Send(events::update(status))),
+        let Some(status) = sent else {
             // The framework does not support this state.
-            None => self.acknowledge_oldest(name, now_ms),
-        }
+            self.acknowledgements.acknowledge_oldest(name, task, now_ms);
+            return self.next_update(name, now_ms);
+        };
+        Some(SessionEffect::Send(events::update(status)))
     }
 
     /// Handles a deleted task. Its unsent updates are sent now, without requiring acknowledgement.
@@ -186,7 +175,7 @@ impl SchedulerSession {
         let Some(task) = self.tasks.remove(name) else {
             return Vec::new();
         };
-        self.acknowledgements.remove(name, &task);
+        self.acknowledgements.forget(name, &task);
         if self
             .names_by_id
             .get(&task.id)

@@ -49,7 +49,7 @@ fn describe(out: impl IntoIterator<Item = SessionEffect>) -> Vec<String> {
                 };
                 format!("{} {state}{uuid}", event["type"].as_str().unwrap())
             }
-            other @ (SessionEffect::StoreAcknowledgements
+            other @ (SessionEffect::RemoveUpdates { .. }
             | SessionEffect::Delivered { .. }
             | SessionEffect::Kill(_)
             | SessionEffect::MarkConnected(_)
@@ -93,10 +93,10 @@ fn an_update_is_not_resent_while_the_framework_reads_earlier_ones() {
     };
     let acknowledge = |session: &mut SchedulerSession, id, now_ms| {
         assert!(
-            session.on_acknowledge(id, B, now_ms).is_none(),
+            session.on_acknowledge(id, B, now_ms).is_empty(),
             "another update"
         );
-        assert!(session.on_acknowledge(id, A, now_ms).is_some());
+        session.on_acknowledge(id, A, now_ms);
         session.on_task_deleted(id);
     };
     let mut session = session();
@@ -151,10 +151,35 @@ fn updates_wait_for_the_first_offers() {
 #[test]
 fn updates_with_unsupported_states_are_acknowledged_automatically() {
     let mut session = session();
-    let out = session.on_task(&task("Killing", &[("TASK_KILLING", A)]), 0);
-    assert_eq!(out, [SessionEffect::StoreAcknowledgements]);
-    let removal = ("f.t".to_owned(), A.to_owned());
-    assert_eq!(session.take_final_removals(), [removal]);
+    let killed = task("Killed", &[("TASK_KILLING", A), ("TASK_KILLED", B)]);
+    assert_eq!(
+        describe(session.on_task(&killed, 0)),
+        ["UPDATE TASK_KILLED!"]
+    );
+    assert_eq!(session.take_final_removals(), [removal(A)]);
+}
+
+fn removal(uuid: &str) -> SessionEffect {
+    SessionEffect::RemoveUpdates {
+        task: "f.t".to_owned(),
+        uuids: vec![uuid.to_owned()],
+    }
+}
+
+#[test]
+fn an_update_of_an_executor_is_removed_at_once() {
+    let mut session = session();
+    let mut version = |updates: &[(&str, &str)], uuid: &str| {
+        let mut task = task("Finished", updates);
+        task.spec.executor = Some("e".to_owned());
+        let mut effects = session.on_task(&task, 0);
+        effects.extend(session.on_acknowledge("T", uuid, 0));
+        effects.retain(|effect| !matches!(effect, SessionEffect::Send(_)));
+        effects
+    };
+    let both = [("TASK_RUNNING", A), ("TASK_FINISHED", B)];
+    assert_eq!(version(&both, A), [removal(A)]);
+    assert_eq!(version(&both[1..], B), [removal(B)]);
 }
 
 #[test]

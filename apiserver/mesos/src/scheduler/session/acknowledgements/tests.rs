@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use manifests::kinds::Task;
 use mesos::message::FrameworkInfo;
 use serde_json::json;
 
@@ -20,8 +19,10 @@ struct AcknowledgementModel {
     session: SchedulerSession,
     /// The updates that the framework has yet to acknowledge.
     received: Vec<(String, u32)>,
-    /// The last update of each task that was sent, and the last that was acknowledged.
-    progress: BTreeMap<String, (u32, u32)>,
+    /// The last update of each task that the framework has acknowledged.
+    acknowledged: BTreeMap<String, u32>,
+    /// The last update of each task that this session has sent.
+    sent: BTreeMap<String, u32>,
     /// Whether a server has crashed, so that an update may be repeated.
     has_crashed: bool,
     removal_count: usize,
@@ -38,7 +39,8 @@ impl AcknowledgementModel {
             watch: VecDeque::new(),
             session: SchedulerSession::new("s", &FrameworkInfo::default()),
             received: Vec::new(),
-            progress: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            sent: BTreeMap::new(),
             has_crashed: false,
             removal_count: 0,
             now_ms: 0,
@@ -51,6 +53,7 @@ impl AcknowledgementModel {
         self.session =
             SchedulerSession::new("s", &FrameworkInfo::default()).with_acknowledged(self.recorded);
         self.received.clear();
+        self.sent.clear();
         self.watch = self.tasks.keys().map(|name| self.object(name)).collect();
         self.session.start_task_list();
         self.session.release_updates(self.now_ms);
@@ -109,58 +112,66 @@ impl AcknowledgementModel {
 
     fn receive(&mut self, effects: Vec<SessionEffect>) {
         for effect in effects {
-            let SessionEffect::Send(event) = effect else {
-                continue;
-            };
-            let uuid = event["update"]["status"]["uuid"].as_str().unwrap();
-            let (name, number) = uuid.split_once(':').unwrap();
-            let number = number.parse().unwrap();
-            let (sent, acknowledged) = self.progress.entry(name.to_owned()).or_default();
-            assert!(number >= *sent, "{uuid} follows a later update");
-            assert!(number <= *acknowledged + 1, "{uuid} skips an update");
-            assert!(
-                number > *acknowledged || self.has_crashed,
-                "{uuid} is repeated"
-            );
-            *sent = number;
-            self.received.push((name.to_owned(), number));
+            if let SessionEffect::Send(event) = &effect {
+                self.receive_update(event["update"]["status"]["uuid"].as_str().unwrap());
+            } else if let SessionEffect::RemoveUpdates { task, uuids } = &effect {
+                self.remove(task, uuids);
+            }
         }
+    }
+
+    fn receive_update(&mut self, uuid: &str) {
+        let (name, number) = uuid.split_once(':').unwrap();
+        let number: u32 = number.parse().unwrap();
+        let acknowledged = self.acknowledged.get(name).copied().unwrap_or(0);
+        let sent = self.sent.insert(name.to_owned(), number).unwrap_or(0);
+        assert!(number >= sent, "{uuid} follows a later update");
+        assert!(number <= acknowledged + 1, "{uuid} skips an update");
+        assert!(
+            number > acknowledged || self.has_crashed,
+            "{uuid} is repeated"
+        );
+        self.received.push((name.to_owned(), number));
     }
 
     fn acknowledge(&mut self, at: usize) {
         let (name, number) = self.received.remove(at);
-        let acknowledged = &mut self.progress.get_mut(&name).unwrap().1;
+        let acknowledged = self.acknowledged.entry(name.clone()).or_default();
         *acknowledged = number.max(*acknowledged);
         let uuid = format!("{name}:{number}");
-        self.session.on_acknowledge(&name, &uuid, self.now_ms);
-        assert_eq!(self.session.on_acknowledge(&name, &uuid, self.now_ms), None);
+        let effects = self.session.on_acknowledge(&name, &uuid, self.now_ms);
+        self.receive(effects);
+        assert!(
+            self.session
+                .on_acknowledge(&name, &uuid, self.now_ms)
+                .is_empty()
+        );
     }
 
-    fn store(&mut self, is_kept: bool) {
-        let writes = self.session.take_acknowledgement_writes(self.now_ms);
-        let writes = writes.unwrap_or_default();
-        self.remove(writes.removals);
-        let trims = self.session.take_trims(self.now_ms);
-        self.remove(trims);
-        if let Some(revision) = writes.revision {
-            let stored = is_kept.then_some(revision);
-            self.recorded = stored.unwrap_or(self.recorded);
-            self.session.on_revision_written(stored);
+    /// Makes the writes that are due. `is_recorded` says whether that of the Framework succeeds.
+    fn store(&mut self, is_recorded: bool) {
+        if is_recorded && let Some(revision) = self.session.revision_to_record() {
+            self.recorded = revision;
+            self.session.on_revision_recorded(revision);
+        }
+        let removals = self.session.due_removals(self.now_ms);
+        self.receive(removals);
+    }
+
+    fn remove(&mut self, name: &str, uuids: &[String]) {
+        let queued = &mut self.tasks.get_mut(name).unwrap().1;
+        let stored = Vec::from_iter(queued.iter().map(|number| format!("{name}:{number}")));
+        if stored.starts_with(uuids) {
+            queued.drain(..uuids.len());
+            self.removal_count += 1;
+            self.publish(name);
         }
     }
 
-    fn remove(&mut self, removals: Vec<(String, String)>) {
-        for (name, uuid) in removals {
-            let queued = &mut self.tasks.get_mut(&name).unwrap().1;
-            if queued
-                .first()
-                .is_some_and(|number| uuid == format!("{name}:{number}"))
-            {
-                queued.remove(0);
-                self.removal_count += 1;
-                self.publish(&name);
-            }
-        }
+    fn end_stream(&mut self) {
+        while self.deliver() {}
+        let removals = self.session.take_final_removals();
+        self.receive(removals);
     }
 
     fn is_trimmed(&self) -> bool {
@@ -168,45 +179,45 @@ impl AcknowledgementModel {
     }
 
     /// Lets the framework acknowledge everything in order, and checks that it has got every update.
-    fn finish(&mut self, is_revision_kept: bool, round_ms: u64) {
+    fn finish(&mut self, is_recorded: bool, round_ms: u64) {
         for _ in 0..100 {
             while self.deliver() {}
-            (0..self.received.len()).for_each(|_| self.acknowledge(0));
-            self.store(is_revision_kept);
+            while !self.received.is_empty() {
+                self.acknowledge(0);
+            }
+            self.store(is_recorded);
             self.now_ms += round_ms;
         }
-        for (name, (revision, queued, next)) in &self.tasks {
+        for (name, (_, _, next)) in &self.tasks {
             assert_eq!(
-                self.progress.get(name).map_or(0, |it| it.1),
-                next - 1,
+                self.acknowledged.get(name).unwrap_or(&0) + 1,
+                *next,
                 "{name}"
             );
-            assert!(queued.len() <= usize::from(*revision <= self.recorded));
         }
     }
 }
 
 #[test]
-fn acknowledgements_in_order_rewrite_each_task_once_and_late() {
+fn a_short_task_is_rewritten_once_and_late() {
     let mut model = AcknowledgementModel::new();
     for name in ["a", "b", "c"] {
-        model.report(name, 1, false);
+        model.report(name, 2, true);
     }
     model.finish(true, 10);
-    model.report("a", 1, true);
-    model.finish(true, 5);
-    assert_eq!(model.removal_count, 0);
-    assert_eq!(model.tasks["a"].1, [2]);
+    assert_eq!((model.removal_count, model.recorded), (0, 3));
+    model.subscribe();
+    assert!(model.received.is_empty());
     model.finish(true, 50);
     assert_eq!(model.removal_count, 3);
     assert!(model.is_trimmed());
 }
 
 #[test]
-fn a_busy_framework_delays_a_trim_only_up_to_a_limit() {
+fn a_busy_framework_delays_a_removal_only_up_to_a_limit() {
     let mut model = AcknowledgementModel::new();
     model.report("a", 1, true);
-    while model.now_ms <= BUSY_TRIM_DELAY_MS {
+    while model.now_ms <= BUSY_REMOVAL_DELAY_MS {
         assert_eq!(model.removal_count, 0);
         model.report("busy", 1, false);
         model.finish(true, 10);
@@ -215,28 +226,29 @@ fn a_busy_framework_delays_a_trim_only_up_to_a_limit() {
 }
 
 #[test]
-fn a_lost_trim_is_repeated() {
+fn a_lost_removal_is_repeated() {
     let mut model = AcknowledgementModel::new();
     model.report("a", 1, true);
     model.finish(true, 1);
-    model.now_ms += IDLE_TRIM_DELAY_MS;
-    assert_eq!(model.session.take_trims(model.now_ms).len(), 1);
-    assert!(model.session.take_trims(model.now_ms).is_empty());
+    model.now_ms += REMOVAL_DELAY_MS;
+    assert_eq!(model.session.due_removals(model.now_ms).len(), 1);
+    assert!(model.session.due_removals(model.now_ms).is_empty());
     model.finish(true, 100);
     assert!(model.is_trimmed());
 }
 
 #[test]
-fn the_end_of_a_stream_removes_each_acknowledged_update_once() {
+fn the_end_of_a_stream_removes_only_the_acknowledged_updates() {
     let mut model = AcknowledgementModel::new();
-    model.report("stored", 1, true);
+    model.report("recorded", 2, true);
     model.finish(true, 1);
-    model.report("unstored", 1, true);
+    model.report("open", 2, true);
     model.deliver();
     model.acknowledge(0);
-    let removal = |name: &str| (name.to_owned(), format!("{name}:1"));
-    assert_eq!(model.session.take_final_removals(), [removal("unstored")]);
-    assert_eq!(model.session.take_final_trims(), [removal("stored")]);
+    model.end_stream();
+    assert!(model.tasks["recorded"].1.is_empty());
+    assert_eq!(model.tasks["open"].1, [2]);
+    assert!(model.session.take_final_removals().is_empty());
 }
 
 #[test]
@@ -246,25 +258,16 @@ fn an_ignored_update_delays_no_other_task() {
     model.report("b", 2, true);
     while model.deliver() {}
     model.acknowledge(1);
-    model.store(true);
-    model.deliver();
     assert_eq!(model.received[1], ("b".to_owned(), 2));
     model.acknowledge(1);
-    model.now_ms += REORDER_DELAY_MS;
+    model.now_ms += REMOVAL_DELAY_MS;
     model.store(true);
     assert!(model.tasks["b"].1.is_empty());
+    assert_eq!(model.recorded, 0);
 }
 
 #[test]
-fn updates_are_removed_from_their_tasks_if_an_older_release_drops_the_revision() {
-    let mut model = AcknowledgementModel::new();
-    model.report("a", 3, true);
-    model.finish(false, 500);
-    assert!(model.tasks["a"].1.is_empty());
-}
-
-#[test]
-fn no_update_is_lost_or_reordered_at_a_change_of_server() {
+fn no_update_is_lost_at_a_change_of_server() {
     for seed in 0..300_u64 {
         let mut state = seed;
         let mut draw = |bound: usize| {
@@ -283,17 +286,11 @@ fn no_update_is_lost_or_reordered_at_a_change_of_server() {
                     model.acknowledge(draw(model.received.len()))
                 }
                 18 => {
-                    while model.deliver() {}
-                    let removals = model.session.take_final_removals();
-                    model.remove(removals);
+                    model.end_stream();
                     model.subscribe();
                 }
                 19 if seed.is_multiple_of(2) => {
                     model.has_crashed = true;
-                    // A server of 0.2.0 does not know the revision.
-                    if draw(2) == 0 {
-                        model.recorded = 0;
-                    }
                     model.subscribe();
                 }
                 _ => model.store(draw(5) > 0),
