@@ -16,7 +16,6 @@ pub(crate) mod disk;
 mod exhaustion;
 mod leftover;
 mod messages;
-mod namespace_pids;
 mod victim;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +25,6 @@ use runtime::RunId;
 pub(crate) use self::exhaustion::{CapacityUsage, UsageAndTotal};
 use self::leftover::LeftoverMemory;
 pub(crate) use self::messages::{disk_limit_exceeded, memory_condition, pid_condition};
-pub(crate) use self::namespace_pids::NamespacePidLimit;
 pub(crate) use self::victim::PriorityScope;
 use self::victim::{offenders, starved_revocable};
 

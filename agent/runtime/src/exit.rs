@@ -20,8 +20,7 @@ pub struct RunExit {
     /// shutdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<StopReason>,
-    /// Whether the supervisor saw the command end before any stop had begun. A supervisor up to release
-    /// 0.4.0 does not record this.
+    /// Whether the supervisor saw the command end before any stop had begun.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub before_stop: bool,
     /// Whether the OOM killer killed one of the run's processes because the host ran out of memory,
@@ -40,6 +39,19 @@ pub struct RunExit {
     /// How much of the output the logs could not take.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_output_bytes: Option<NonZeroU64>,
+    /// Set if the run's namespace or agent reached its limit on process ids.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork_refusal: Option<ForkRefusal>,
+}
+
+/// Whether a run was refused a process at a limit that it shares with other runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ForkRefusal {
+    /// It was.
+    Certain,
+    /// The kernel does not say which run, or which limit.
+    Possible,
 }
 
 /// What ended a run.
@@ -132,6 +144,15 @@ pub struct TerminalStatus {
     pub signal: Option<i32>,
 }
 
+impl TerminalStatus {
+    fn add_note(&mut self, note: &str) {
+        self.message = Some(match self.message.take() {
+            Some(message) => format!("{message}; {note}"),
+            None => note.to_owned(),
+        });
+    }
+}
+
 /// The interruptions after which exit code 0 is still a success for a task. By default there are none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ToleratedInterruptions {
@@ -174,6 +195,7 @@ impl RunExit {
             finished_us: now_us,
             peak_memory_bytes: None,
             lost_output_bytes: None,
+            fork_refusal: None,
         }
     }
 
@@ -198,14 +220,26 @@ impl RunExit {
         tolerated: ToleratedInterruptions,
     ) -> TerminalStatus {
         let mut status = self.command_status(killed, tolerated);
+        match self.fork_refusal {
+            Some(ForkRefusal::Certain) => {
+                // A script may go on without the process, and exit with 0 although it has not done its work.
+                if status.state == TaskState::Finished {
+                    status.state = TaskState::Failed;
+                    status.reason = Some("ProcessLimit");
+                }
+                status.add_note(
+                    "it was refused a process or thread, because its namespace or its agent had reached the limit on process ids",
+                );
+            }
+            Some(ForkRefusal::Possible) => status.add_note(
+                "a limit on process ids was reached while it ran, so it may have been refused a process or thread",
+            ),
+            None => {}
+        }
         if let Some(bytes) = self.lost_output_bytes {
-            let note = format!(
+            status.add_note(&format!(
                 "{bytes} bytes of the output are missing from the log: the agent's disk was full or failed"
-            );
-            status.message = Some(match status.message {
-                Some(message) => format!("{message}; {note}"),
-                None => note,
-            });
+            ));
         }
         status
     }

@@ -39,7 +39,7 @@ pub use confine::{
 };
 pub(crate) use confine::{ProcessIdentity, RlimitResource, UnsharedNamespace, capability, seccomp};
 pub use disk_state::{DowntimeCause, RunDiskState, Started, lost_exit, reinterpret_exit};
-pub use exit::{ExitCause, RunExit};
+pub use exit::{ExitCause, ForkRefusal, RunExit};
 pub use id::RunId;
 pub(crate) use limits::{
     CONTAINER_CGROUP_PREFIX, CgroupController, CgroupSetting, DeviceRule, EbpfInstruction,

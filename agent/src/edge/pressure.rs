@@ -32,8 +32,8 @@ use self::usage::RunUsageMeter;
 pub(crate) use self::usage::charged_disk_usage;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::pressure::{
-    CapacityUsage, NamespacePidLimit, PressureManager, PressureReadings, PressureResource,
-    UsageAndTotal, memory_condition, parse_psi_avg10, pid_condition,
+    CapacityUsage, PressureManager, PressureReadings, PressureResource, UsageAndTotal,
+    memory_condition, parse_psi_avg10, pid_condition,
 };
 
 /// Interval between pressure checks. A check takes microseconds when there is no pressure.
@@ -62,8 +62,6 @@ impl PressureMonitor {
     ) {
         let memory = watch::Sender::new(None);
         let pids = watch::Sender::new(None);
-        let cgroups = self.limits.cgroups();
-        let limit = NamespacePidLimit::new(self.limits.pids_max);
         let evictor = self.evictor.clone();
         let window = self.oversubscription_window;
         let disk = DiskReliever::new(evictor.clone(), run_queries, self.min_free);
@@ -73,7 +71,6 @@ impl PressureMonitor {
             () = report_conditions(&client, &agent, pids.subscribe()) => {}
             () = evictor.enforce_disk_limits() => {}
             () = Box::pin(disk.run()) => {}
-            () = evictor.enforce_pid_limit(&cgroups, limit) => {}
             () = self.monitor(&memory, &pids) => {}
         }
     }

@@ -64,7 +64,8 @@ pub(crate) fn adopted_runs_count_and_the_limit_follows_their_eviction() {
         let mut files = spec
             .cgroups
             .iter()
-            .flat_map(|run| names.map(|name| run.with_file_name(name)));
+            .flat_map(|run| run.ancestors().skip(1).take(2))
+            .flat_map(|parent| names.map(|name| parent.join(name)));
         files.any(|file| std::fs::read_to_string(file).is_ok_and(|text| text == "67108864\n"))
     });
 }
@@ -83,4 +84,38 @@ pub(crate) fn process_ids_are_limited_for_each_agent() {
     assert_evicted(&small.until_state("forks", "Failed"), "pids");
     small.until_condition("PIDPressure", "True");
     large.until_condition("PIDPressure", "False");
+}
+
+pub(crate) fn a_namespace_leaves_process_ids_for_another() {
+    let mut host = TestHost::started();
+    restart_with(&mut host, "pids=60");
+    let task = |namespace: &str, script: &str| json!({"metadata": {"namespace": namespace}, "spec": {"command": ["sh", "-c", script]}});
+    host.cluster.put("quiet", &task("quiet", "exec sleep 1000"));
+    host.until_state("quiet", "Running");
+    let quiet = host.records("quiet").spec().unwrap().unwrap().cgroups;
+
+    // The run and its namespace survive the next agent's search for leftovers.
+    restart_with(&mut host, "pids=60");
+    // A POSIX shell exits if it cannot fork. These would fit the agent's limit.
+    let script = "(for n in `seq 50`; do sleep 100 & done); exit 0";
+    host.cluster.put("greedy", &task("default", script));
+    let status = wait::until(|| {
+        let status = host.cluster.task("greedy")["status"].clone();
+        let message = status["message"].as_str().unwrap_or_default();
+        if message.contains("limit on process ids") {
+            Ok(status)
+        } else {
+            Err(status.to_string())
+        }
+    });
+    let is_certain = status["message"].as_str().unwrap().contains("was refused");
+    assert_eq!(status["reason"] == "ProcessLimit", is_certain, "{status}");
+    assert_eq!(host.cluster.task("quiet")["status"]["state"], "Running");
+
+    let mut parents = quiet.iter().filter_map(|run| run.parent());
+    let namespace = parents.find(|parent| parent.ends_with("ns_quiet")).unwrap();
+    wait::until_true("the namespace is alone again", || {
+        let limit = std::fs::read_to_string(namespace.join("pids.max")).unwrap();
+        limit == "max\n" && !namespace.with_file_name("ns_default").exists()
+    });
 }

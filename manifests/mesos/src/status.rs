@@ -236,7 +236,7 @@ fn mesos_reason(stoa_reason: &str) -> Option<&'static str> {
         "LaunchFailed" | "FetchFailed" => "REASON_CONTAINER_LAUNCH_FAILED",
         "DeadlineExceeded" => "REASON_MAX_COMPLETION_TIME_REACHED",
         "MemoryLimit" => "REASON_CONTAINER_LIMITATION_MEMORY",
-        "MachineOutOfMemory" => "REASON_CONTAINER_LIMITATION",
+        "MachineOutOfMemory" | "ProcessLimit" => "REASON_CONTAINER_LIMITATION",
         "DiskFull" | "DiskLimit" => "REASON_CONTAINER_LIMITATION_DISK",
         "TaskInvalid" => "REASON_TASK_INVALID",
         "TaskUnknown" => "REASON_TASK_UNKNOWN",

@@ -211,7 +211,7 @@ impl DiskReliever {
             is_running
         });
         if suspended.await.unwrap_or(true) {
-            self.evictor.evict_now(vec![(id, message)]).await;
+            self.evictor.evict_now(id, message).await;
         }
     }
 

@@ -1,12 +1,9 @@
 //! Freezes and evicts runs, and enforces the limits that the kernel cannot.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::process::cgroup::allocatable::pid_count;
 use runtime::edge::process::freezer;
 use runtime::edge::process::kill::{force_kill, note_forced_kill};
 use runtime::{RunId, StopReason};
@@ -19,7 +16,7 @@ use super::CHECK_INTERVAL;
 use super::usage::RunUsageMeter;
 use crate::edge::event_writer::PodEventWriter;
 use crate::lifecycle::events::PodEvent;
-use crate::pressure::{NamespacePidLimit, PressureAction};
+use crate::pressure::PressureAction;
 use crate::task::{Event, RunFailure, RunNote};
 
 /// Acts on runs, and reports that to the task manager.
@@ -44,25 +41,6 @@ impl RunEvictor {
                 self.send(Event::Failing(id, failure)).await;
             }
             sleep(CHECK_INTERVAL.max(began.elapsed() * 9)).await;
-        }
-    }
-
-    /// Evicts the runs that bring their namespace above the limit. `cgroups` hold all runs.
-    pub(super) async fn enforce_pid_limit(&self, cgroups: &[PathBuf], limit: NamespacePidLimit) {
-        let mut meter = RunUsageMeter::default();
-        loop {
-            let began = Instant::now();
-            let used = pid_count(cgroups);
-            if limit.is_exceeded_by(used) {
-                let over = self.measure(&mut meter, move |meter, dir| {
-                    meter.over_pid_limit(dir, limit)
-                });
-                self.evict_now(over.await).await;
-            }
-            // On a busy host, the time that has passed says little about the work that was done.
-            let pause = (began.elapsed() * 4).min(Duration::from_millis(250));
-            sleep(Duration::from_millis(limit.check_after_ms(used)).clamp(pause, CHECK_INTERVAL))
-                .await;
         }
     }
 
@@ -107,7 +85,7 @@ impl RunEvictor {
                 Err(error) => warn!(run = %id, %error, "cannot resume the run"),
             },
             PressureAction::Evict(id, message) => self.evict(id, message, None).await,
-            PressureAction::EvictNow(id, message) => self.evict_now(vec![(id, message)]).await,
+            PressureAction::EvictNow(id, message) => self.evict_now(id, message).await,
         }
     }
 
@@ -122,22 +100,17 @@ impl RunEvictor {
         self.send(Event::Failing(id, failure)).await;
     }
 
-    pub(super) async fn evict_now(&self, victims: Vec<(RunId, String)>) {
-        // A victim may exit while another is being killed, and the task manager must know why by then.
-        for (id, message) in victims.clone() {
-            self.evict(id, message, Some(0)).await;
-        }
+    pub(super) async fn evict_now(&self, id: RunId, message: String) {
+        self.evict(id.clone(), message, Some(0)).await;
         // The task manager writes a record before it kills, and until then a run keeps what it has.
-        for (id, _) in victims {
-            let data_dir = Arc::clone(&self.data_dir);
-            let kill = move || {
-                note_forced_kill(&data_dir, &id);
-                let dir = data_dir.run(&id);
-                dir.started()?
-                    .map_or(Ok(()), |started| force_kill(&dir, &started))
-            };
-            let _is_repeated = spawn_blocking(kill).await;
-        }
+        let data_dir = Arc::clone(&self.data_dir);
+        let kill = move || {
+            note_forced_kill(&data_dir, &id);
+            let dir = data_dir.run(&id);
+            dir.started()?
+                .map_or(Ok(()), |started| force_kill(&dir, &started))
+        };
+        let _is_repeated = spawn_blocking(kill).await;
     }
 
     pub(super) fn record(&self, id: &RunId, reason: &'static str, message: &str) {

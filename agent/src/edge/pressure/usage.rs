@@ -8,15 +8,13 @@ use std::path::PathBuf;
 
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::clock;
-use runtime::edge::process::cgroup::allocatable::{UnreclaimableUsage, forbid_new_processes};
-use runtime::edge::process::kill;
+use runtime::edge::process::cgroup::allocatable::UnreclaimableUsage;
 use runtime::edge::process::usage::cgroup_usage;
 use runtime::{RunId, RunRequests, StopReason};
 
 use super::files::{DeletedFileHolders, run_files};
 use crate::pressure::{
-    NamespacePidLimit, PressureResource, PriorityScope, RunPressureUsage, UsageAndRequest,
-    disk_limit_exceeded,
+    PressureResource, PriorityScope, RunPressureUsage, UsageAndRequest, disk_limit_exceeded,
 };
 use crate::task::RunFailure;
 
@@ -32,14 +30,12 @@ struct MeteredRun {
     requested: RunRequests,
     scope: PriorityScope,
     is_pod: bool,
-    is_evicted: bool,
     /// Cumulative CPU time and the time of that reading, both in microseconds.
     cpu: Option<(u64, u64)>,
 }
 
 impl RunUsageMeter {
-    /// Returns each run's usage of the resources in `under_pressure`. Skips runs started by
-    /// releases before 224d170, because those releases did not record a run's resource requests.
+    /// Returns each run's usage of the resources in `under_pressure`.
     ///
     /// # Errors
     /// The directory of runs cannot be read.
@@ -110,27 +106,6 @@ impl RunUsageMeter {
         Ok(over.collect())
     }
 
-    /// Returns the runs to evict because their namespace is above the limit. They can create no more
-    /// processes, and are not counted again.
-    pub(super) fn over_pid_limit(
-        &mut self,
-        data_dir: &AgentDataDir,
-        limit: NamespacePidLimit,
-    ) -> io::Result<Vec<(RunId, String)>> {
-        let mut runs = self.measure(data_dir, &[PressureResource::Pids].into())?;
-        runs.retain(|run| self.runs.get(&run.id).is_some_and(|it| !it.is_evicted));
-        let victims = limit.victims(&runs).into_iter().map(|(victim, message)| {
-            if let Some(run) = self.runs.get_mut(&victim.id) {
-                run.is_evicted = true;
-                // A program whose forks fail may exit with 0 before SIGKILL reaches it.
-                kill::note_forced_kill(data_dir, &victim.id);
-                forbid_new_processes(&run.cgroups);
-            }
-            (victim.id.clone(), message)
-        });
-        Ok(victims.collect())
-    }
-
     fn refresh(&mut self, data_dir: &AgentDataDir) -> io::Result<()> {
         let live = data_dir.running_runs()?;
         self.runs.retain(|id, _| live.contains(id));
@@ -160,7 +135,6 @@ impl MeteredRun {
             cgroups: spec.cgroups,
             requested,
             is_pod,
-            is_evicted: false,
             cpu: None,
         })
     }
@@ -242,7 +216,6 @@ mod tests {
             requested: RunRequests::default(),
             scope: PriorityScope::default(),
             is_pod: false,
-            is_evicted: false,
             cpu: None,
         };
         for (used_us, now_us, expected) in [
@@ -270,7 +243,6 @@ mod tests {
             ("lives", requests.clone(), "pid"),
             ("over", requests.clone(), "pid exit"),
             ("waits", requests, ""),
-            ("old", None, "pid"),
         ] {
             let id = RunId::new(uid, 0).unwrap();
             let spec = RunSpec {

@@ -61,12 +61,13 @@ fn links(text: &str) -> Vec<String> {
 }
 
 /// Lists the cgroups of runs: `CONTROLLER/stoa/AGENT/UID.ATTEMPT`, without `CONTROLLER` on cgroup
-/// v2.
+/// v2. The cgroup of a namespace may lie above a run.
 fn cgroups(uids: &BTreeSet<String>) -> Vec<String> {
     let top = PathBuf::from("/sys/fs/cgroup");
     let trees = entries(&top).into_iter().chain([top]);
     let agents = trees.flat_map(|tree| entries(&tree.join("stoa")));
-    let runs = agents.flat_map(|agent| entries(&agent));
+    let children = agents.flat_map(|agent| entries(&agent));
+    let runs = children.flat_map(|child| entries(&child).into_iter().chain([child]));
     runs.filter(|run| belongs_to_tasks(run, uids))
         .map(|run| format!("the cgroup {}", run.display()))
         .collect()

@@ -4,6 +4,8 @@ pub mod allocatable;
 pub mod container;
 pub mod delegation;
 pub mod executor;
+mod fork_watch;
+mod namespace;
 mod oom;
 mod oom_watch;
 pub mod removal;
@@ -11,11 +13,13 @@ pub mod removal;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
+pub(crate) use self::fork_watch::ForkWatch;
 pub(crate) use self::oom::{memory_cgroup, oom_cause, oom_kills, peak_memory_bytes};
 pub(crate) use self::oom_watch::OomWatch;
 use crate::host_problem::HostProblem;
@@ -27,6 +31,8 @@ pub struct Cgroups {
     parents: Vec<(CgroupController, CgroupVersion, PathBuf)>,
     /// Descriptions of the limits that this host cannot enforce.
     pub not_enforced: Vec<String>,
+    /// Held while the cgroups of namespaces are created or removed.
+    namespaces_lock: Arc<Mutex<()>>,
 }
 
 /// The mount point of a cgroup controller.
@@ -147,9 +153,14 @@ impl Cgroups {
         cgroups
     }
 
-    /// Creates a run's cgroups. Returns their directories and descriptions of the limits that could
-    /// not be set.
-    pub fn prepare(&self, run: &str, limits: &CgroupLimits) -> (Vec<PathBuf>, Vec<String>) {
+    /// Creates a run's cgroups. `namespace` names the cgroup of its namespace. Returns their directories
+    /// and descriptions of the limits that could not be set.
+    pub(super) fn prepare(
+        &self,
+        run: &str,
+        namespace: Option<&str>,
+        limits: &CgroupLimits,
+    ) -> (Vec<PathBuf>, Vec<String>) {
         let mut directories = Vec::new();
         let mut not_enforced = self.not_enforced.clone();
         for (controller, hierarchy, parent) in &self.parents {
@@ -158,8 +169,20 @@ impl Cgroups {
             if controller.is_for_containers() && !is_container && !denies {
                 continue;
             }
-            let directory = parent.join(run);
-            match create_cgroup(&directory, *controller, *hierarchy, limits) {
+            let (directory, created) = match namespace {
+                Some(namespace) if self.namespaces_parent() == Some(parent.as_path()) => {
+                    let directory = parent.join(namespace).join(run);
+                    let created =
+                        self.create_in_namespace(&directory, *controller, *hierarchy, limits);
+                    (directory, created)
+                }
+                Some(_) | None => {
+                    let directory = parent.join(run);
+                    let created = create_cgroup(&directory, *controller, *hierarchy, limits);
+                    (directory, created)
+                }
+            };
+            match created {
                 Ok(()) if directories.contains(&directory) => {}
                 Ok(()) => directories.push(directory),
                 Err(e) => {
@@ -174,7 +197,7 @@ impl Cgroups {
         (directories, not_enforced)
     }
 
-    /// Whether [`Self::prepare`] would now put a run where these cgroups are.
+    /// Whether a run's cgroups are below those of this agent.
     pub(super) fn is_current(&self, run: &[PathBuf]) -> bool {
         let is_own = |dir: &PathBuf| self.parents.iter().any(|(.., own)| dir.starts_with(own));
         run.iter().all(is_own) && !(run.is_empty() && self.has_cpu())
@@ -197,6 +220,7 @@ impl Cgroups {
         if let Some(parent) = self.parent() {
             super::freezer::remove_leftovers(parent);
         }
+        self.reconcile_namespaces();
         for (_, _, parent) in &self.parents {
             let _occupied = fs::remove_dir(parent);
         }
@@ -206,12 +230,15 @@ impl Cgroups {
     pub(crate) fn orphans(&self, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         let mut found = Vec::new();
         for (_, _, parent) in &self.parents {
-            for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-                let is_cgroup = entry.file_type().is_ok_and(|kind| kind.is_dir());
-                let name = entry.file_name().to_string_lossy().into_owned();
+            let (namespaces, mut runs): (Vec<_>, Vec<_>) = children(parent)
+                .into_iter()
+                .partition(|child| self.is_namespace(child));
+            runs.extend(namespaces.iter().flat_map(|namespace| children(namespace)));
+            for cgroup in runs {
+                let name = cgroup.file_name().unwrap_or_default().to_string_lossy();
                 let run = name.rsplit('@').next().unwrap_or_default();
-                if is_cgroup && !is_known(run) && !found.contains(&entry.path()) {
-                    found.push(entry.path());
+                if !is_known(run) && !found.contains(&cgroup) {
+                    found.push(cgroup);
                 }
             }
         }
@@ -508,7 +535,7 @@ mod tests {
             path: root.path().join(controller.name()),
         };
         let cgroups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
-        let (directories, not_enforced) = cgroups.prepare("u.0", &LIMITS);
+        let (directories, not_enforced) = cgroups.prepare("u.0", None, &LIMITS);
         assert!(not_enforced.is_empty(), "{not_enforced:?}");
         assert_eq!(directories.len(), 3);
         assert_eq!(read(&directories[0].join("cpu.shares")), "512");
@@ -545,7 +572,7 @@ mod tests {
             }
         };
         let cgroups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
-        let (directories, not_enforced) = cgroups.prepare("u.0", &LIMITS);
+        let (directories, not_enforced) = cgroups.prepare("u.0", None, &LIMITS);
         assert_eq!((directories.len(), not_enforced.len()), (1, 0));
         assert_eq!(read(&directories[0].join("cpu.max")), "25000 100000");
         assert_eq!(read(&directories[0].join("memory.max")), "67108864");

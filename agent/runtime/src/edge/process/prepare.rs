@@ -71,7 +71,9 @@ pub fn prepare(
 
 /// Creates the run's cgroups, and notes what the host does not enforce.
 fn create_cgroups(id: &RunId, spec: &mut RunSpec, cgroups: &Cgroups) {
-    (spec.cgroups, spec.not_enforced) = cgroups.prepare(&spec.cgroup_name(id), &spec.limits);
+    let namespace = cgroups.namespace_cgroup(spec);
+    (spec.cgroups, spec.not_enforced) =
+        cgroups.prepare(&spec.cgroup_name(id), namespace.as_deref(), &spec.limits);
     if let Some(run) = &spec.container_spec {
         let has_image = run.containers.iter().any(|one| one.spec.image.is_some());
         let missing = host::features().missing_for(has_image, run.network == NetworkMode::Bridge);

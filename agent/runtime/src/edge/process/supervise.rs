@@ -179,6 +179,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     let watch = process_set.oom_watch.take();
     let oom = memory.and_then(|memory| cgroup::oom_cause(memory, watch.as_ref()));
     let peak_memory_bytes = memory.and_then(cgroup::peak_memory_bytes);
+    let fork_refusal = process_set.fork_watch.refusal();
     cgroup::destroy(groups);
     // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
     // slightly later than it reaches the command.
@@ -228,6 +229,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         before_stop: !process_set.was_stopped && !is_forced,
         host_out_of_memory: oom == Some(OomScope::Host),
         peak_memory_bytes,
+        fork_refusal,
         ..RunExit::new(cause, started_us, clock::now_us())
     };
     end.lost_output_bytes = NonZeroU64::new(process_set.pump.finish());

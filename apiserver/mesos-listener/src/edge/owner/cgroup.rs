@@ -17,17 +17,24 @@ const PATHS_MAX: usize = 1_024;
 const V2: u32 = 0;
 
 /// Returns the name (`UID.ATTEMPT`) of the task run that a cgroup belongs to. Agents name the
-/// cgroup of a run `stoa/AGENT/UID.ATTEMPT`, or for a Pod `stoa/AGENT/podUID@UID.ATTEMPT`.
+/// cgroup of a run `stoa/AGENT/UID.ATTEMPT`, or for a Pod `stoa/AGENT/podUID@UID.ATTEMPT`. The cgroup
+/// of its namespace may lie between the two.
 pub(super) fn run_name(path: &str) -> Option<&str> {
     let parts: Vec<&str> = path.split('/').collect();
-    parts.windows(3).rev().find_map(|parts| {
-        let [top, _agent, run] = parts else {
-            return None;
+    (0..parts.len()).rev().find_map(|at| {
+        let run = match parts[at..] {
+            ["stoa", _agent, namespace, run, ..] if is_namespace(namespace) => run,
+            ["stoa", _agent, run, ..] => run,
+            _ => return None,
         };
         let run = run.rsplit('@').next()?;
         let (_uid, attempt) = run.rsplit_once('.')?;
-        (*top == "stoa" && attempt.parse::<u32>().is_ok()).then_some(run)
+        attempt.parse::<u32>().is_ok().then_some(run)
     })
+}
+
+fn is_namespace(name: &str) -> bool {
+    (name.starts_with("ns_") || name.starts_with("idle_")) && !name.contains('.')
 }
 
 /// Returns a process's cgroup in each hierarchy, by hierarchy number, or `None` if they cannot be
@@ -104,6 +111,9 @@ mod tests {
             ("/stoa/a1/u-1.0", Some("u-1.0")),
             ("/docker/7f/stoa/a1/u-1.12/main", Some("u-1.12")),
             ("/stoa/a1/podp-2@u-1.0/main", Some("u-1.0")),
+            ("/stoa/a1/ns_default/u-1.0", Some("u-1.0")),
+            ("/stoa/a1/idle_stoa/podp-2@u-1.0/main", Some("u-1.0")),
+            ("/stoa/a1/ns_default", None),
             ("/stoa/a1", None),
             ("/stoa/user.slice/session-1.scope", None),
             ("/system.slice/stoa.service", None),

@@ -1,6 +1,5 @@
 //! Limits the memory and the process ids of all runs together, in the agent's parent cgroups.
 
-use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -70,6 +69,8 @@ pub struct AllocatableLimits {
     pub memory_bytes: u64,
     /// Maximum number of processes and threads.
     pub pids_max: u64,
+    all: Cgroups,
+    /// Those of the memory and pids controllers.
     parents: Vec<(CgroupController, CgroupVersion, PathBuf)>,
     /// The memory limit that was last written.
     written_bytes: Option<u64>,
@@ -91,6 +92,7 @@ impl AllocatableLimits {
         let mut limits = Self {
             memory_bytes: offered.get(MEM).floor(),
             pids_max: pids.unwrap_or(u64::MAX).min(host_pids_max() / 10 * 9),
+            all: cgroups.clone(),
             parents,
             written_bytes: None,
             oom_events,
@@ -101,7 +103,7 @@ impl AllocatableLimits {
     }
 
     /// Returns the cgroups that hold all runs.
-    pub fn cgroups(&self) -> Vec<PathBuf> {
+    fn cgroups(&self) -> Vec<PathBuf> {
         self.parents.iter().map(|(.., dir)| dir.clone()).collect()
     }
 
@@ -117,6 +119,13 @@ impl AllocatableLimits {
     /// # Errors
     /// The kernel rejects a value.
     pub fn enforce(&mut self) -> io::Result<()> {
+        let written = self.write_limits();
+        // Their limits are a part of the one that was just written.
+        self.all.reconcile_namespaces();
+        written
+    }
+
+    fn write_limits(&mut self) -> io::Result<()> {
         if self.written_bytes == Some(self.memory_bytes) {
             return Ok(());
         }
@@ -160,16 +169,9 @@ impl AllocatableLimits {
 }
 
 /// Returns the number of processes and threads in a cgroup, given its directory in each hierarchy.
-pub fn pid_count(cgroups: &[PathBuf]) -> u64 {
+fn pid_count(cgroups: &[PathBuf]) -> u64 {
     let read = |dir: &PathBuf| read_or_empty(&dir.join("pids.current")).trim().parse().ok();
     cgroups.iter().find_map(read).unwrap_or(0)
-}
-
-/// Makes `fork` fail in a run's cgroups.
-pub fn forbid_new_processes(cgroups: &[PathBuf]) {
-    for cgroup in cgroups {
-        let _other_hierarchy = fs::write(cgroup.join("pids.max"), "0");
-    }
 }
 
 fn host_kernel_cache_bytes() -> u64 {
@@ -189,6 +191,8 @@ pub fn host_pids_max() -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use manifests::resources::ResourceList;
 
     use super::*;

@@ -86,6 +86,12 @@ impl SupervisedRun<'_> {
         container.record.ended = Some((termination.code(), clock::now_us()));
         container.record.refused = termination.start_error().map(str::to_owned);
         if self.has_plans {
+            // As with an OOM kill, a restart makes up for a failure.
+            if container.plan.limits.is_some()
+                && hides_oom_kill(self.lifecycle.role(index), &termination)
+            {
+                self.fork_watch.add_container(&container.plan.cgroups());
+            }
             let is_oom = container.release_cgroups(&mut self.oom_kills, self.oom_watch.as_ref());
             container.record.out_of_memory = is_oom;
             self.has_oom_kill |= is_oom && hides_oom_kill(self.lifecycle.role(index), &termination);

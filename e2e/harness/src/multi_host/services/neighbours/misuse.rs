@@ -64,8 +64,8 @@ impl SharedResource {
             Self::Memory => (4, "tail /dev/zero; exit", "memory"),
             Self::Pids => (
                 6,
-                "seq 1400 | xargs -P 1400 -I{} sleep 600",
-                "above their limit",
+                "seq 1600 | xargs -P 1600 -I{} sleep 600",
+                "temporarily unavailable",
             ),
             Self::Addresses => (28, "true", "Pod addresses"),
             Self::Connections => (
@@ -87,6 +87,8 @@ impl SharedResource {
         tenant.apply(&manifests(replicas, script)).await?;
         let question = match expected {
             "stopped" => "logs deployment/hog --tail=1",
+            // The kernel refuses the forks, and the program reports that.
+            "temporarily unavailable" => "logs deployment/hog",
             _ => "why deployment/hog",
         };
         // An emulated CPU takes minutes to fill a disk.
