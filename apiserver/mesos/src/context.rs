@@ -7,8 +7,6 @@ use jiff::Timestamp;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::scheduler::legacy_pools::LegacyPools;
-
 /// Creates a client that impersonates a user with these groups.
 pub(crate) type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
 
@@ -37,8 +35,6 @@ pub struct MasterContext {
     pub started: Timestamp,
     /// This server's fault domain.
     pub domain: Option<FaultDomain>,
-    /// The pools that several spellings of a role share.
-    pub legacy_pools: LegacyPools,
 }
 
 /// The region and zone of a server. It is written `REGION/ZONE`.

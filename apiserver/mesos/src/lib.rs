@@ -30,7 +30,6 @@ pub use edge::agent_access::AgentAccessReviewer;
 pub use edge::console::ConsoleLocation;
 pub use edge::service::{Options, paths, serve};
 pub use operator::operator_calls;
-pub use scheduler::legacy_pools::LegacyPools;
 pub use scheduler::submission::{AcceptFailure, AcceptSubmission};
 
 /// The Mesos version that this API reports. Clients use it to decide which features are available.

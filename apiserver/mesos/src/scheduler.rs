@@ -15,8 +15,6 @@ pub(crate) mod framework;
 
 pub(crate) mod demand;
 
-pub(crate) mod legacy_pools;
-
 pub(crate) mod session;
 
 pub(crate) mod submission;

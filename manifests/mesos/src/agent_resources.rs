@@ -26,7 +26,7 @@ struct SourcePart {
     source: Option<String>,
     resource: MesosResource,
     /// True if the reservation records no principal or labels, because it was not made through the
-    /// Mesos API or was made by a release up to cc235a3. It matches any of its role.
+    /// Mesos API. It matches any of its role.
     is_plain: bool,
 }
 

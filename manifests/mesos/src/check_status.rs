@@ -2,7 +2,7 @@
 //! and how a task that was killed ends.
 
 use manifests::kinds::TaskStatus;
-use manifests::lifecycle::{KILL_REQUESTED, TaskState};
+use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use crate::message::MesosTaskStatus;
@@ -45,9 +45,6 @@ pub(crate) fn add(status: &mut MesosTaskStatus, from: &TaskStatus, info: &Value)
     let reason = from.reason.as_deref();
     if from.state == TaskState::Failed && reason == Some("Unhealthy") {
         (status.state, status.healthy) = ("TASK_KILLED".into(), Some(false));
-    } else if from.state == TaskState::Finished && reason == Some(KILL_REQUESTED) {
-        // An agent up to release 0.4.0 reports this for a command that exits with 0 on the signal.
-        status.state = "TASK_KILLED".into();
     } else if from.state == TaskState::Failed
         && from.started_at.is_none()
         && status.reason.is_none()

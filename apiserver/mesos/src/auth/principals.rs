@@ -118,11 +118,9 @@ fn parse_principal(secret: Secret) -> Option<Principal> {
             .remove(ACCOUNT_NAME)
             .filter(|name| !name.is_empty())?,
     };
-    // Logins stored by releases up to commit cc235a3 lack the `ISSUED_AT` annotation.
     let issued_at = annotations
         .get(ISSUED_AT)
         .and_then(|time| time.parse().ok());
-    let created_at = secret.metadata.creation_timestamp.map(|time| time.0);
     let mut data = secret.data?;
     let mut field = |name: &str| data.remove(name).map(|value| value.0);
     Some(Principal {
@@ -133,7 +131,7 @@ fn parse_principal(secret: Secret) -> Option<Principal> {
             account_uid: annotations
                 .remove(ACCOUNT_UID)
                 .filter(|uid| !uid.is_empty()),
-            issued_at: issued_at.or(created_at).unwrap_or_default(),
+            issued_at: issued_at.unwrap_or_default(),
         },
     })
 }

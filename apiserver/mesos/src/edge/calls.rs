@@ -56,7 +56,7 @@ pub(super) async fn perform(
         caller,
         stream: framework_stream,
     };
-    let mut body = call.take_body();
+    let body = call.take_body();
     // MESSAGE writes a status with the server's own client, so the caller's permission must be
     // checked here.
     if call.type_ == "MESSAGE"
@@ -66,10 +66,7 @@ pub(super) async fn perform(
     }
     let done = match call.type_.as_str() {
         // A DECLINE is an ACCEPT without operations.
-        "ACCEPT" | "DECLINE" => {
-            state.context.legacy_pools.normalize(&mut body);
-            context.accept(body.into()).await
-        }
+        "ACCEPT" | "DECLINE" => context.accept(body.into()).await,
         "REVIVE" => return context.revive_or_suppress(body.into(), false).await,
         "SUPPRESS" => return context.revive_or_suppress(body.into(), true).await,
         "REQUEST" => return context.request(&body.into()).await,
@@ -160,9 +157,8 @@ impl SchedulerCallContext<'_> {
     /// Handles REVIVE and SUPPRESS.
     async fn revive_or_suppress(&self, body: RolesCall, suppress: bool) -> MesosResponse {
         let revived = i64::try_from(now_ms()).unwrap_or(0);
-        let legacy = &self.state.context.legacy_pools;
         self.modify_spec(|spec| {
-            framework::revive_or_suppress(spec, &body.roles, suppress, revived, legacy);
+            framework::revive_or_suppress(spec, &body.roles, suppress, revived);
         })
         .await
     }

@@ -19,7 +19,7 @@ use mesos::message::FrameworkInfo;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
 use serde_json::{Value, json};
-use tokio::sync::{Notify, broadcast, mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,7 +32,6 @@ use super::subresources::{Dequeue, SubresourceClient};
 use super::{now_ms, subscribe};
 use crate::auth::MesosCaller;
 use crate::scheduler::events;
-use crate::scheduler::legacy_pools::LegacyPools;
 use crate::scheduler::session::{MaintenanceWindowsByAgent, SchedulerSession, SessionEffect};
 
 /// Maximum number of queued API writes. When the queue is full, a write is dropped. It is requested
@@ -74,8 +73,6 @@ pub(crate) struct FrameworkStream {
     session: Mutex<SchedulerSession>,
     sender: RecordSender,
     writes: mpsc::Sender<SessionWrite>,
-    /// Wakes the task that stores acknowledgements.
-    has_acknowledgements: Notify,
     /// The removals of updates and messages that are not stored yet.
     pending_removals: TaskTracker,
     /// Cancelled once the session has seen the initial list of tasks.
@@ -94,7 +91,6 @@ pub(super) struct FrameworkStreamParams {
     pub(super) caller: MesosCaller,
     pub(super) format: MesosWireFormat,
     pub(super) info: FrameworkInfo,
-    pub(super) legacy_pools: LegacyPools,
     pub(super) acknowledged: u64,
 }
 
@@ -107,7 +103,7 @@ impl FrameworkStream {
         let session = SchedulerSession::new(&params.stream, &params.info)
             .with_acknowledged(params.acknowledged);
         let stream = Self {
-            session: Mutex::new(session.with_legacy_pools(params.legacy_pools)),
+            session: Mutex::new(session),
             id: params.info.id.unwrap_or_default().0,
             is_muted: AtomicBool::new(false),
             namespace: params.namespace,
@@ -117,7 +113,6 @@ impl FrameworkStream {
             format: params.format,
             sender,
             writes,
-            has_acknowledgements: Notify::new(),
             pending_removals: TaskTracker::new(),
             tasks_synced: CancellationToken::new(),
             ended: CancellationToken::new(),
@@ -155,12 +150,18 @@ impl FrameworkStream {
                 return self.ended.cancel();
             }
             SessionEffect::Close => return self.ended.cancel(),
-            SessionEffect::StoreAcknowledgements => return self.has_acknowledgements.notify_one(),
+            SessionEffect::RemoveUpdates { task, uuids } => SessionWrite::Dequeue(Dequeue {
+                task,
+                list: "updates",
+                field: "uuid",
+                values: uuids,
+                _pending: self.pending_removals.token(),
+            }),
             SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue(Dequeue {
                 task,
                 list: "outbox",
                 field: "id",
-                value: message_id,
+                values: vec![message_id],
                 _pending: self.pending_removals.token(),
             }),
             SessionEffect::Kill(task) => SessionWrite::Kill(task),
@@ -264,7 +265,6 @@ impl FrameworkStream {
     /// Called once per second.
     fn tick(&self, windows: &MaintenanceWindowsByAgent) {
         self.update_session(|session| session.tick(now_ms()));
-        self.queue_due_trims();
         let framework = json!({"value": self.id});
         self.update_session(|session| session.update_inverse_offers(&framework, windows, now_ms()));
     }
@@ -297,7 +297,7 @@ pub(super) async fn run(
         () = stop.cancelled() => {}
         () = stream.caller.access_ended(|| stream.is_permitted()) => stream.close(),
         () = watch_objects(&stream, &agents.windows, &client) => {}
-        () = stream.store_acknowledgements(&subresources) => {}
+        () = stream.record_acknowledgements(&subresources) => {}
         () = report_losses(&stream, &mut agents.losses) => {}
     }
     let was_ended = stream.ended.is_cancelled();

@@ -21,9 +21,6 @@ pub(crate) const NAMESPACE: &str = "kube-system";
 /// The annotation that holds a server's Mesos address.
 const ADDRESS_ANNOTATION: &str = "mesos.stoa.dev/address";
 
-/// The annotation that holds the result of [`upgrade_time`].
-const UPGRADE_ANNOTATION: &str = "mesos.stoa.dev/exact-roles-since";
-
 /// Interval between renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -69,28 +66,6 @@ pub(super) async fn address(context: &MasterContext, server: &str) -> Option<Str
     let lease = leases.get_opt(&lease_name(server)).await.ok().flatten()?;
     let address = lease.metadata.annotations?.remove(ADDRESS_ANNOTATION)?;
     (!is_wildcard(&address)).then_some(address)
-}
-
-/// Returns when the cluster was upgraded from a version that gave several roles the same pool, or
-/// the Unix epoch if no such version has served its Mesos API. Only such a version leaves Leases
-/// without the annotation.
-pub(super) async fn upgrade_time(context: &MasterContext) -> kube::Result<Timestamp> {
-    let leases: Api<Lease> = Api::namespaced(context.client.clone(), NAMESPACE);
-    let all = leases.list(&ListParams::default()).await?.items;
-    Ok(upgrade_time_from(all, context.started))
-}
-
-fn upgrade_time_from(all: Vec<Lease>, started: Timestamp) -> Timestamp {
-    let annotations = all
-        .into_iter()
-        .filter_map(|lease| lease.metadata.annotations);
-    let times = annotations
-        .filter(|own| own.contains_key(ADDRESS_ANNOTATION))
-        .map(|own| {
-            let recorded = own.get(UPGRADE_ANNOTATION).and_then(|at| at.parse().ok());
-            recorded.unwrap_or(started)
-        });
-    times.min().unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
 /// Returns true for a wildcard address such as `0.0.0.0:5050`, which would send a client to its own
@@ -143,16 +118,14 @@ fn now() -> String {
 }
 
 /// Renews this server's Lease until `stop`.
-pub(super) async fn renew(context: MasterContext, upgraded: Timestamp, stop: CancellationToken) {
+pub(super) async fn renew(context: MasterContext, stop: CancellationToken) {
     let leases: Api<Lease> = Api::namespaced(context.client.clone(), NAMESPACE);
     let name = lease_name(&context.server);
     let params = PatchParams::apply("stoa-mesos").force();
     while !stop.is_cancelled() {
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": {"name": name, "annotations": {
-                ADDRESS_ANNOTATION: context.address.to_string(), UPGRADE_ANNOTATION: upgraded.to_string(),
-            }},
+            "metadata": {"name": name, "annotations": {ADDRESS_ANNOTATION: context.address.to_string()}},
             "spec": {"holderIdentity": context.server, "leaseDurationSeconds": DURATION_S, "renewTime": now()},
         });
         if let Err(error) = leases.patch(&name, &params, &Patch::Apply(&lease)).await {
@@ -168,26 +141,6 @@ pub(super) async fn renew(context: MasterContext, upgraded: Timestamp, stop: Can
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_first_server_after_an_upgrade_sets_its_time() {
-        let lease = |annotations| {
-            serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
-        };
-        let other = || lease(json!({}));
-        let old = || lease(json!({ADDRESS_ANNOTATION: "a:1"}));
-        let new = || {
-            lease(json!({ADDRESS_ANNOTATION: "b:1", UPGRADE_ANNOTATION: "1970-01-01T00:00:05Z"}))
-        };
-        for (all, wanted_s) in [
-            (vec![other()], 0),
-            (vec![old()], 9),
-            (vec![old(), new()], 5),
-        ] {
-            let found = upgrade_time_from(all, Timestamp::from_second(9).unwrap());
-            assert_eq!(found.as_second(), wanted_s);
-        }
-    }
 
     #[test]
     fn wildcard_addresses_are_recognized() {

@@ -10,10 +10,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::ListParams;
+use kube::Client;
 use kube::core::PartialObjectMeta;
-use kube::{Client, ResourceExt};
-use manifests::kinds::ResourcePool;
 use mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +22,6 @@ use super::{lease, storage};
 use crate::auth::MesosAuthenticator;
 use crate::context::{AuthorizeFn, FaultDomain, ImpersonateFn, MasterContext};
 use crate::operator;
-use crate::scheduler::legacy_pools::LegacyPools;
 
 /// Authentication realm of everything except the scheduler API.
 const REALM: &str = "mesos-master-readwrite";
@@ -84,7 +81,7 @@ pub fn serve(
     stop: CancellationToken,
 ) -> BoxFuture<'static, std::io::Result<()>> {
     Box::pin(async move {
-        let mut context = MasterContext {
+        let context = MasterContext {
             impersonate: options.impersonate,
             authorize: options.authorize,
             server: options.server,
@@ -98,20 +95,17 @@ pub fn serve(
             },
             started: Timestamp::now(),
             domain: options.domain,
-            legacy_pools: LegacyPools::default(),
             client: options.client,
         };
-        let upgraded = loop {
-            match recover(&mut context).await {
-                Ok(upgraded) => break upgraded,
-                Err(error) => tracing::debug!(%error, "cannot recover the Mesos API's state yet"),
-            }
+        // This precedes the first subscription, which could be mistaken for a stale one.
+        while let Err(error) = lease::clear_stale_connections(&context).await {
+            tracing::debug!(%error, "cannot recover the Mesos API's state yet");
             tokio::select! {
                 () = tokio::time::sleep(RETRY_INTERVAL) => {}
                 () = stop.cancelled() => return Ok(()),
             }
-        };
-        let renewal = tokio::spawn(lease::renew(context.clone(), upgraded, stop.clone()));
+        }
+        let renewal = tokio::spawn(lease::renew(context.clone(), stop.clone()));
         if let Some(listener) = options.zookeeper {
             tokio::spawn(super::zk::serve(listener, context.clone(), stop.clone()));
         }
@@ -128,23 +122,6 @@ pub fn serve(
         renewal.abort();
         Ok(())
     })
-}
-
-/// Does what must precede the first subscription. Returns the result of [`lease::upgrade_time`].
-async fn recover(context: &mut MasterContext) -> kube::Result<Timestamp> {
-    // Otherwise a new connection could be mistaken for a stale one.
-    lease::clear_stale_connections(context).await?;
-    let upgraded = lease::upgrade_time(context).await?;
-    let pools: Api<ResourcePool> = Api::all(context.client.clone());
-    let pools = pools.list(&ListParams::default()).await?.items;
-    let is_older =
-        |pool: &&ResourcePool| pool.creation_timestamp().is_some_and(|at| at.0 <= upgraded);
-    context.legacy_pools = pools
-        .iter()
-        .filter(is_older)
-        .map(ResourceExt::name_any)
-        .collect();
-    Ok(upgraded)
 }
 
 /// Returns the cluster id, which by common convention is the uid of the `kube-system` namespace.

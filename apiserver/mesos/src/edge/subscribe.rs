@@ -85,7 +85,6 @@ pub(super) async fn subscribe(
             let params = FrameworkStreamParams {
                 namespace: caller.namespace.clone(),
                 framework: name,
-                legacy_pools: state.context.legacy_pools.clone(),
                 stream,
                 caller,
                 format,
@@ -134,8 +133,7 @@ async fn register(
     body: &SubscribeCall,
     stream: &str,
 ) -> Result<(String, Option<Connection>, u64), SubscribeError> {
-    let options =
-        OfferOptions::from_call(body, &context.legacy_pools).map_err(SubscribeError::Rejected)?;
+    let options = OfferOptions::from_call(body).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
     let revived = i64::try_from(now_ms()).unwrap_or(0);
     let known = info.known_id().map(str::to_owned);

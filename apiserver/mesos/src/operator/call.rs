@@ -167,9 +167,7 @@ pub(crate) async fn execute_mutation(
     if let Some(error) = unsupported_error(kind, body) {
         return Err(error);
     }
-    let mut body = body.clone();
-    context.master.legacy_pools.normalize(&mut body);
-    let code = perform(context, caller, kind, &body).await?;
+    let code = perform(context, caller, kind, body).await?;
     Ok(text(code, ""))
 }
 

@@ -1,13 +1,12 @@
 //! Converts REQUEST and `offer_filters` to the demand of a Framework.
 
-use manifests::kinds::{Demand, FrameworkSpec, OfferMinimum, TaskDemand};
+use manifests::kinds::{OfferMinimum, TaskDemand};
 use manifests::resources::ResourceList;
-use mesos::amounts;
 use mesos::message::{FrameworkInfo, RequestCall, ResourceQuantities};
+use mesos::{amounts, names};
 use serde_json::{Value, json};
 
 use super::check;
-use super::legacy_pools::LegacyPools;
 
 /// Returns the demand of a REQUEST, in which each request stands for one task. A Framework waits
 /// for one size at a time: that of the first request.
@@ -38,10 +37,7 @@ fn task_size(resources: &Value) -> Result<Option<ResourceList>, String> {
 ///
 /// # Errors
 /// A quantity is invalid.
-pub(super) fn pool_minimums(
-    info: &FrameworkInfo,
-    legacy: &LegacyPools,
-) -> Result<Vec<OfferMinimum>, String> {
+pub(super) fn pool_minimums(info: &FrameworkInfo) -> Result<Vec<OfferMinimum>, String> {
     let mut minimums = Vec::new();
     for role in check::roles(info) {
         let Some(filters) = info.offer_filters.get(&role) else {
@@ -53,7 +49,7 @@ pub(super) fn pool_minimums(
         let any_of =
             any_of.map_err(|reason| format!("'offer_filters' for role '{role}': {reason}"))?;
         if let Some(any_of) = any_of.filter(|any_of| !any_of.is_empty()) {
-            let pool = legacy.pool(&role)?;
+            let pool = names::pool(&role)?;
             minimums.push(OfferMinimum { pool, any_of });
         }
     }
@@ -66,17 +62,6 @@ fn quantities(from: &ResourceQuantities) -> Result<Option<ResourceList>, String>
         &all.map(|(name, scalar)| json!({"name": name, "scalar": scalar}))
             .collect(),
     )
-}
-
-/// Returns the demand that a new `FrameworkInfo` starts from. Earlier releases stored
-/// `offer_filters` in `minimum`, which must not outlast those filters.
-pub(super) fn kept(before: &FrameworkSpec) -> Demand {
-    let mut demand = before.demand.clone().unwrap_or_default();
-    let info = FrameworkInfo::from_spec(before).unwrap_or_default();
-    if demand.pool_minimums.is_empty() && !info.offer_filters.is_empty() {
-        demand.minimum = ResourceList::default();
-    }
-    demand
 }
 
 #[cfg(test)]
@@ -120,7 +105,7 @@ mod tests {
         };
         let minimums = |filters: Value| {
             let info = json!({"roles": ["a/b", "c", "d", "e"], "offer_filters": filters});
-            json!(pool_minimums(&info.into(), &LegacyPools::default()))
+            json!(pool_minimums(&info.into()))
         };
         let filters = json!({
             "a/b": filter(&[("cpus", 2.0), ("mem", 1024.0)]), "c": filter(&[("gpus", 1.0)]),
@@ -136,18 +121,6 @@ mod tests {
         assert_eq!(
             minimums(json!({"c": filter(&[("cpus", -1.0)])}))["Err"],
             error
-        );
-    }
-
-    #[test]
-    fn the_minimum_that_an_earlier_release_took_from_filters_is_dropped() {
-        let stored = json!({
-            "pool": "a", "demand": {"minimum": {"cpus": "2"}}, "mesos": {"offer_filters": {"a": {}}},
-        });
-        assert!(
-            kept(&serde_json::from_value(stored).unwrap())
-                .minimum
-                .is_empty()
         );
     }
 }

@@ -9,14 +9,13 @@ use manifests::pattern;
 use mesos::message::{AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall};
 use mesos::names;
 
-use super::legacy_pools::LegacyPools;
 use super::{check, demand};
 
 /// Returns the pools of these roles, in order and without duplicates.
 #[must_use]
-pub(crate) fn pools(roles: &[String], legacy: &LegacyPools) -> Vec<String> {
+pub(crate) fn pools(roles: &[String]) -> Vec<String> {
     let mut pools = Vec::new();
-    for pool in roles.iter().filter_map(|role| legacy.pool(role).ok()) {
+    for pool in roles.iter().filter_map(|role| names::pool(role).ok()) {
         if !pools.contains(&pool) {
             pools.push(pool);
         }
@@ -42,7 +41,7 @@ impl OfferOptions {
     ///
     /// # Errors
     /// A constraint or filter is malformed or unsupported.
-    pub(crate) fn from_call(body: &SubscribeCall, legacy: &LegacyPools) -> Result<Self, String> {
+    pub(crate) fn from_call(body: &SubscribeCall) -> Result<Self, String> {
         let roles = &body.offer_constraints.role_constraints;
         let constraints = roles.iter().map(|(role, options)| {
             let groups = options.groups.iter();
@@ -52,14 +51,14 @@ impl OfferOptions {
                     "'offer_constraints' for role '{role}' has no group"
                 ));
             }
-            let pool = legacy.pool(role)?;
+            let pool = names::pool(role)?;
             Ok(OfferConstraints { pool, groups })
         });
         Ok(Self {
-            pools: pools(&check::roles(&body.framework_info), legacy),
-            suppressed: pools(&body.suppressed_roles, legacy),
+            pools: pools(&check::roles(&body.framework_info)),
+            suppressed: pools(&body.suppressed_roles),
             constraints: constraints.collect::<Result<_, String>>()?,
-            minimums: demand::pool_minimums(&body.framework_info, legacy)?,
+            minimums: demand::pool_minimums(&body.framework_info)?,
         })
     }
 }
@@ -165,7 +164,9 @@ pub(crate) fn spec(
             revived,
             constraints: options.constraints.clone(),
             pool_minimums: options.minimums.clone(),
-            ..before.map(demand::kept).unwrap_or_default()
+            ..before
+                .and_then(|before| before.demand.clone())
+                .unwrap_or_default()
         }),
         tolerations: before.map_or_else(Vec::new, |before| before.tolerations.clone()),
         mesos: Some(info.clone().into()),
@@ -188,14 +189,13 @@ pub(crate) fn revive_or_suppress(
     roles: &[String],
     suppress: bool,
     revived: i64,
-    legacy: &LegacyPools,
 ) {
     let info = FrameworkInfo::from_spec(spec).unwrap_or_default();
-    let own = pools(&check::roles(&info), legacy);
+    let own = pools(&check::roles(&info));
     let named = if roles.is_empty() {
         own.clone()
     } else {
-        pools(roles, legacy)
+        pools(roles)
     };
     let default_role_dropped = !own.contains(&spec.pool);
     let demand = spec.demand.get_or_insert_default();
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     fn options_of(body: &Value) -> Result<OfferOptions, String> {
-        OfferOptions::from_call(&body.clone().into(), &LegacyPools::default())
+        OfferOptions::from_call(&body.clone().into())
     }
 
     fn spec_of(info: &Value, before: Option<&FrameworkSpec>, revived: i64) -> FrameworkSpec {
@@ -315,17 +315,17 @@ mod tests {
     #[test]
     fn suppress_and_revive() {
         let mut own = spec_of(&multi_role_info(&["a", "b"]), None, 1);
-        revive_or_suppress(&mut own, &roles(&["a"]), true, 0, &LegacyPools::default());
+        revive_or_suppress(&mut own, &roles(&["a"]), true, 0);
         assert_eq!(own.demand.clone().unwrap().suppressed_pools, ["a"]);
-        revive_or_suppress(&mut own, &[], true, 0, &LegacyPools::default());
+        revive_or_suppress(&mut own, &[], true, 0);
         assert!(own.demand.clone().unwrap().suppressed);
-        revive_or_suppress(&mut own, &roles(&["b"]), false, 0, &LegacyPools::default());
+        revive_or_suppress(&mut own, &roles(&["b"]), false, 0);
         let demand = own.demand.clone().unwrap();
         assert_eq!(
             (demand.suppressed, demand.suppressed_pools, demand.revived),
             (false, roles(&["a"]), 2)
         );
-        revive_or_suppress(&mut own, &[], false, 9, &LegacyPools::default());
+        revive_or_suppress(&mut own, &[], false, 9);
         let demand = own.demand.unwrap();
         assert_eq!((demand.suppressed_pools.len(), demand.revived), (0, 9));
     }

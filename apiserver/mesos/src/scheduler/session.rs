@@ -21,8 +21,7 @@ use serde_json::{Value, json};
 
 use self::acknowledgements::AcknowledgementState;
 pub(crate) use self::inverse::MaintenanceWindowsByAgent;
-use super::legacy_pools::{self, LegacyPools};
-use super::{check, events};
+use super::events;
 
 /// Label of tasks launched as one group. If one of them fails, the others are killed.
 pub(crate) const GROUP_LABEL: &str = "mesos.stoa.dev/group";
@@ -38,8 +37,13 @@ const RESEND_MAX_MS: u64 = 600_000;
 pub(crate) enum SessionEffect {
     /// Send this event on the stream.
     Send(Value),
-    /// Perform the writes of [`SchedulerSession::take_acknowledgement_writes`].
-    StoreAcknowledgements,
+    /// Remove the oldest status updates from a task, because they are acknowledged.
+    RemoveUpdates {
+        /// Name of the Task.
+        task: String,
+        /// The uuids of the updates, oldest first.
+        uuids: Vec<String>,
+    },
     /// Remove an executor message from the outbox, because it has been sent.
     Delivered {
         /// Name of the executor's Task.
@@ -86,7 +90,6 @@ pub(crate) struct SchedulerSession {
     /// The framework's `FrameworkInfo`.
     info: FrameworkInfo,
     capabilities: FrameworkCapabilities,
-    legacy_pools: LegacyPools,
     tasks: BTreeMap<String, SessionTask>,
     /// Task names by Mesos task id.
     names_by_id: BTreeMap<String, String>,
@@ -128,11 +131,9 @@ struct SessionTask {
     status: MesosTaskStatus,
     /// The task's resourceVersion.
     revision: u64,
-    /// The uuid of the task's oldest update, if the framework has acknowledged it.
-    acknowledged: Option<String>,
     /// Whether an executor of the framework runs the task.
     has_executor: bool,
-    /// The task's other status updates.
+    /// The task's unacknowledged status updates.
     updates: Vec<MesosTaskStatus>,
     last_sent: Option<SentUpdate>,
     group: Option<String>,
@@ -168,7 +169,6 @@ impl SchedulerSession {
             stream: stream.to_owned(),
             info: info.clone(),
             capabilities: FrameworkCapabilities::from_info(info),
-            legacy_pools: LegacyPools::default(),
             tasks: BTreeMap::new(),
             names_by_id: BTreeMap::new(),
             executors_by_agent: BTreeMap::new(),
@@ -193,13 +193,6 @@ impl SchedulerSession {
         self
     }
 
-    /// Sets the pools that several spellings of a role share.
-    #[must_use]
-    pub(crate) fn with_legacy_pools(mut self, legacy_pools: LegacyPools) -> Self {
-        self.legacy_pools = legacy_pools;
-        self
-    }
-
     /// Records that the framework has sent TEARDOWN. Even a failed write may still commit.
     pub(crate) const fn on_teardown_call(&mut self) {
         self.expects_removal = true;
@@ -211,36 +204,6 @@ impl SchedulerSession {
             SessionEffect::Close
         } else {
             SessionEffect::End(events::error("Framework has been removed"))
-        }
-    }
-
-    /// Writes the framework's id and role into an offer of this pool as the framework spells them.
-    fn respell_offer(&self, offer: &mut Value, pool: &str) {
-        if let Some(id) = &self.info.id {
-            offer["framework_id"] = id.clone().into();
-        }
-        let mut roles = check::roles(&self.info).into_iter();
-        let own = roles.find(|role| self.legacy_pools.pool(role).is_ok_and(|own| own == pool));
-        let usual = mesos::names::role(pool);
-        let Some(own) = own.filter(|own| *own != usual) else {
-            return;
-        };
-        let replacement = |role: &str| (role == usual).then(|| own.clone());
-        if usual == "*" {
-            // Outside `allocation_info`, `*` marks unreserved resources.
-            let allocated = |value: &mut Value| {
-                if let Some(info) = value.get_mut("allocation_info") {
-                    legacy_pools::respell(info, &replacement);
-                }
-            };
-            allocated(offer);
-            offer["resources"]
-                .as_array_mut()
-                .into_iter()
-                .flatten()
-                .for_each(allocated);
-        } else {
-            legacy_pools::respell(offer, &replacement);
         }
     }
 
@@ -291,8 +254,7 @@ impl SchedulerSession {
         {
             return None;
         }
-        let pool = &offer.spec.pool;
-        let role = mesos::names::role(pool);
+        let role = mesos::names::role(&offer.spec.pool);
         let mut shown =
             mesos::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
         let executors = self.executor_ids(&offer.spec.agent).into_iter();
@@ -300,7 +262,10 @@ impl SchedulerSession {
         if !executors.is_empty() {
             shown["executor_ids"] = executors.into();
         }
-        self.respell_offer(&mut shown, pool);
+        if let Some(id) = &self.info.id {
+            // It may differ from the name of the Framework.
+            shown["framework_id"] = id.clone().into();
+        }
         Some(SessionEffect::Send(events::offer(&shown)))
     }
 
@@ -337,9 +302,9 @@ impl SchedulerSession {
             .collect()
     }
 
-    /// Does the periodic work: resends unacknowledged status updates, and kills the remaining tasks
-    /// of failed groups. Such a task may not have been known when its group failed, or the first
-    /// kill may have failed.
+    /// Does the periodic work: resends unacknowledged status updates, removes acknowledged ones, and
+    /// kills the remaining tasks of failed groups. Such a task may not have been known when its group
+    /// failed, or the first kill may have failed.
     pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         self.planned_executors
             .retain(|_, planned| now_ms < planned.until_ms);
@@ -363,6 +328,7 @@ impl SchedulerSession {
         );
         effects.extend(self.send_operation_results(now_ms));
         effects.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
+        effects.extend(self.due_removals(now_ms));
         effects
     }
 

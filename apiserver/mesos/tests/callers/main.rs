@@ -147,7 +147,6 @@ async fn callers_authenticate_by_principal_token_or_local_process() {
         cluster: "c".to_owned(),
         started: Timestamp::UNIX_EPOCH,
         domain: None,
-        legacy_pools: mesos_master::LegacyPools::default(),
     };
     let fixture = AuthFixture {
         callers: MesosAuthenticator::new(&context),

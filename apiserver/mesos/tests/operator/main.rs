@@ -144,7 +144,6 @@ async fn operators_see_and_change_the_cluster() {
         cluster: "m1".to_owned(),
         started: Timestamp::UNIX_EPOCH,
         domain: None,
-        legacy_pools: mesos_master::LegacyPools::default(),
     };
     let context = operator::OperatorContext::new(context);
     let operator = OperatorFixture::new(&context, "admin", "system:masters");

@@ -24,7 +24,7 @@ pub(in crate::edge) async fn update(
     if let Some(reason) = check::framework_info_error(info) {
         return mesos_listener::text(StatusCode::BAD_REQUEST, reason);
     }
-    let options = match OfferOptions::from_call(&body, &context.legacy_pools) {
+    let options = match OfferOptions::from_call(&body) {
         Ok(options) => options,
         Err(reason) => return mesos_listener::text(StatusCode::BAD_REQUEST, reason),
     };
