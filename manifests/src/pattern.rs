@@ -61,6 +61,20 @@ pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, Error> {
     })
 }
 
+/// Like [`compile`], for a pattern that a definition or a policy enforces.
+///
+/// Validation refuses a new pattern that is not Go's, but an update may keep a stored one. Without a
+/// regular expression its rule could admit everything, so it is read in the `regex` crate's syntax.
+///
+/// # Errors
+/// That of [`compile`], if the pattern is valid in neither syntax.
+pub fn compile_stored(pattern: &str, bytes_max: usize) -> Result<Regex, Error> {
+    compile(pattern, bytes_max).or_else(|error| {
+        let built = RegexBuilder::new(pattern).size_limit(bytes_max).build();
+        built.ok().ok_or(error)
+    })
+}
+
 /// Maximum compiled size in bytes of a constraint pattern. Any user can write one, and it is
 /// matched against every agent.
 const CONSTRAINT_BYTES_MAX: usize = 1 << 20;

@@ -1,8 +1,7 @@
 //! Structs with some of the fields of a JSON object.
 //!
-//! The server reads objects before it has validated them, and stored ones that an earlier release
-//! accepted. A field of the wrong type therefore counts as absent, and does not hide the others.
-//! Fields that the struct lacks are skipped without being read.
+//! The server reads objects before it has validated them. A field of the wrong type therefore counts
+//! as absent, and does not hide the others. Fields that the struct lacks are skipped without being read.
 
 use manifests::codec;
 pub use manifests::codec::or_default;

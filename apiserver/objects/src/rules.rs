@@ -229,7 +229,6 @@ mod tests {
         assert_eq!(rules.check(&object(2, "a"), Some(&object(1, "a"))), []);
     }
 
-    /// Users write such rules, and the definitions that releases up to 0.4.0 stored have them.
     #[test]
     fn a_rule_without_a_field_path_is_reported_at_the_root() {
         let schema = json!({

@@ -115,8 +115,7 @@ pub(super) fn for_hosts(text: &str) -> Result<Vec<HeaderEdit>, &'static str> {
 
 /// Parses an `auth-snippet`. Its request may go to another namespace, which relies on the other headers.
 pub(super) fn for_authentication(text: &str) -> Result<Vec<HeaderEdit>, &'static str> {
-    // Release 0.3.0 also ended a directive at the end of its line.
-    let all = for_paths(text).or_else(|_strict| for_paths(&text.replace('\n', ";\n")))?;
+    let all = for_paths(text)?;
     let is_allowed =
         |it: &HeaderEdit| it.message == EditedMessage::Request && it.name.starts_with("x-");
     if !all.iter().all(is_allowed) {
@@ -186,14 +185,5 @@ fn quoted(quote: char, rest: &mut Peekable<Chars<'_>>) -> Option<String> {
             end if end == quote => return Some(word),
             other => word.push(other),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_lines_of_an_auth_snippet_need_no_semicolons() {
-        let edits = super::for_authentication("proxy_set_header X-A 1\nproxy_set_header X-B 2\n");
-        assert_eq!(edits.unwrap().len(), 2);
     }
 }

@@ -178,3 +178,11 @@ fn errors_use_go_wording() {
             .contains(TOO_DEEP)
     );
 }
+
+#[test]
+fn a_stored_pattern_that_go_rejects_is_still_enforced() {
+    let pattern = "(?x) ^a b$";
+    assert!(super::compile(pattern, super::BYTES_MAX).is_err());
+    let regex = super::compile_stored(pattern, super::BYTES_MAX).unwrap();
+    assert!(regex.is_match("ab") && !regex.is_match("c"));
+}

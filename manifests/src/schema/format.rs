@@ -114,9 +114,7 @@ pub(super) fn matches(pattern: &str, text: &str) -> bool {
             if patterns.len() >= PATTERNS_MAX {
                 patterns.clear();
             }
-            let compiled = pattern::compile(pattern, pattern::BYTES_MAX).ok();
-            // CRDs stored by releases before ba1b961 may use the `regex` crate's syntax.
-            let compiled = compiled.or_else(|| Regex::new(pattern).ok());
+            let compiled = pattern::compile_stored(pattern, pattern::BYTES_MAX).ok();
             patterns.insert(pattern.to_owned(), compiled);
         }
         patterns

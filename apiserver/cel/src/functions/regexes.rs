@@ -86,13 +86,7 @@ fn with_compiled<'a>(
         // An expression can build patterns dynamically. Charging for each one bounds the compile
         // time.
         meter.charge(1_000 + 100 * pattern.len())?;
-        let compiled = pattern::compile(pattern, COMPILED_BYTES_MAX).or_else(|error| {
-            // Policies and CRDs stored by releases before e7fa417 may use the `regex` crate's
-            // syntax.
-            let mut own = regex::RegexBuilder::new(pattern);
-            let own = own.size_limit(COMPILED_BYTES_MAX).build();
-            own.map_err(|_unused| error)
-        });
+        let compiled = pattern::compile_stored(pattern, COMPILED_BYTES_MAX);
         let regex = compiled.map_err(|error| Error::other(error.to_string()))?;
         if patterns.len() >= PATTERNS_MAX {
             patterns.clear();

@@ -115,8 +115,7 @@ impl Expression {
     }
 
     /// Returns the error for the first regular expression that does not compile, if any. This is
-    /// checked only when a policy is written: a policy that a release before e7fa417 accepted keeps
-    /// enforcing its other expressions.
+    /// checked only when a policy is written: a stored one must keep enforcing its other expressions.
     #[must_use]
     pub(crate) fn regex_error(&self) -> Option<String> {
         let problem = self.program.pattern_error()?;

@@ -188,8 +188,7 @@ fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     if !wrong.is_empty()
         && let Some(old) = old
     {
-        // Ratcheting: an error that a release before ba1b961 accepted, such as a bad pattern, does
-        // not block other changes.
+        // Ratcheting: an error that the stored definition has does not block other changes.
         let known = definition::check_spec(&old["spec"]);
         StatusCause::retain_new(&mut wrong, &known);
     }
