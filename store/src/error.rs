@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::item::{NodeId, Revision};
+use crate::membership_refusal::MembershipRefusal;
 
 /// Why a transaction, barrier, call or membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -45,7 +46,7 @@ pub enum TxnError {
     UnknownMember(NodeId),
     /// A membership change was refused.
     #[error("the membership change was refused: {0}")]
-    Membership(String),
+    Membership(#[serde(with = "crate::membership_refusal::as_json")] MembershipRefusal),
     /// The disk of the leader, or of the replica that received the request, is almost full. Nothing
     /// was written.
     #[error(

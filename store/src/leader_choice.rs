@@ -67,16 +67,16 @@ pub enum ClockAgreement {
 }
 
 impl ClockAgreement {
-    /// Takes the offset of each other voter that responds, or `None` if it does not send its time.
+    /// Takes the offset of each other voter that responds.
     ///
     /// The members of the contradicting majority must agree with each other. Otherwise all replicas
     /// could be skewed at once, and none would run the controllers.
-    pub(crate) fn from_offsets(offsets_ms: &[Option<i64>], voter_count: usize) -> Self {
+    pub(crate) fn from_offsets(offsets_ms: &[i64], voter_count: usize) -> Self {
         let majority = voter_count / 2 + 1;
         if offsets_ms.len() + 1 < majority {
             return Self::Unknown;
         }
-        let mut differing: Vec<i64> = offsets_ms.iter().flatten().copied().collect();
+        let mut differing = offsets_ms.to_vec();
         differing.retain(|offset_ms| offset_ms.unsigned_abs() > CLOCK_OFFSET_MAX_MS);
         differing.sort_unstable();
         let mut groups = differing.windows(majority);
@@ -94,26 +94,21 @@ mod tests {
     fn only_a_majority_that_agrees_contradicts_a_clock() {
         use ClockAgreement::{Agrees, Skewed, Unknown};
         let skewed = |offset_ms| Skewed { offset_ms };
-        let table: &[(&[Option<i64>], usize, ClockAgreement)] = &[
+        let table: &[(&[i64], usize, ClockAgreement)] = &[
             (&[], 1, Agrees),
             (&[], 3, Unknown),
-            (&[Some(0)], 5, Unknown),
-            (&[Some(9_000)], 2, Agrees),
-            (&[Some(9_000)], 3, Agrees),
-            (&[Some(9_000), Some(0)], 3, Agrees),
-            (&[Some(9_000), None], 3, Agrees),
-            (&[Some(5_000), Some(6_000)], 3, Agrees),
-            (&[Some(9_000), Some(8_000)], 3, skewed(8_000)),
-            (&[Some(-9_000), Some(-8_000)], 3, skewed(-8_000)),
-            (&[Some(-9_000), Some(9_000)], 3, Agrees),
-            (&[Some(9_000), Some(60_000)], 3, Agrees),
-            (&[Some(9_000), Some(9_000), Some(0), Some(0)], 5, Agrees),
-            (
-                &[Some(9_000), Some(0), Some(9_000), Some(9_000)],
-                5,
-                skewed(9_000),
-            ),
-            (&[Some(i64::MIN), Some(i64::MAX)], 3, Agrees),
+            (&[0], 5, Unknown),
+            (&[9_000], 2, Agrees),
+            (&[9_000], 3, Agrees),
+            (&[9_000, 0], 3, Agrees),
+            (&[5_000, 6_000], 3, Agrees),
+            (&[9_000, 8_000], 3, skewed(8_000)),
+            (&[-9_000, -8_000], 3, skewed(-8_000)),
+            (&[-9_000, 9_000], 3, Agrees),
+            (&[9_000, 60_000], 3, Agrees),
+            (&[9_000, 9_000, 0, 0], 5, Agrees),
+            (&[9_000, 0, 9_000, 9_000], 5, skewed(9_000)),
+            (&[i64::MIN, i64::MAX], 3, Agrees),
         ];
         for (offsets_ms, voter_count, expected) in table {
             let found = ClockAgreement::from_offsets(offsets_ms, *voter_count);

@@ -56,6 +56,7 @@ pub mod faults;
 mod health;
 mod member;
 mod membership_plan;
+mod membership_refusal;
 
 mod edge;
 
@@ -69,6 +70,7 @@ pub use history::{Compacted, HistoryRecord, KeyChange};
 pub use item::{KvItem, NodeId, Revision};
 pub use leader_choice::{ClockAgreement, ControllerState, LeadershipObstacles};
 pub use member::{NewMember, RaftLeadership, RaftMember, RaftRole, Reachability, ReplicaStatus};
+pub use membership_refusal::{MembershipRefusal, VoterShortfall};
 pub use memory::MemoryStore;
 pub use snapshot::StoreView;
 pub use txn::{Txn, TxnGuard, TxnOp, TxnOutcome};

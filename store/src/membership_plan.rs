@@ -5,10 +5,9 @@
 //! `--strict-reconfig-check`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use crate::error::TxnError;
 use crate::item::NodeId;
+use crate::membership_refusal::{MembershipRefusal, VoterShortfall};
 
 #[cfg(test)]
 mod tests;
@@ -61,49 +60,6 @@ pub(crate) enum MembershipPlan {
     SetVoters(BTreeSet<NodeId>),
     RemoveLearner(NodeId),
     Transfer(NodeId),
-}
-
-/// Why the leader refuses a change.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MembershipRefusal {
-    #[error("no member has id {0}")]
-    UnknownMember(NodeId),
-    #[error("the last voter cannot be removed")]
-    LastVoter,
-    #[error("leadership can only go to a voter, and {0} is a learner: see `stoa member list`")]
-    NotVoter(String),
-    #[error("{0} is unreachable: start it or fix its network, then retry")]
-    TargetUnreachable(String),
-    #[error(
-        "{0} has not caught up yet: retry when `stoa member list` shows its APPLIED near the leader's"
-    )]
-    TargetBehind(String),
-    #[error(
-        "the cluster has no quorum: {0}. Start the unreachable servers. If they are permanently \
-         lost, see `stoa member recover --help`"
-    )]
-    NoQuorum(VoterShortfall),
-    #[error("it would leave no quorum: {0}. {advice}", advice = .0.advice())]
-    WouldLoseQuorum(VoterShortfall),
-    #[error(
-        "a server of this name is running: choose another --name, or stop that server first if the \
-         new one is to replace it"
-    )]
-    NameInUse,
-    #[error("this member still runs at {0}")]
-    StillRunning(String),
-    #[error("another membership change is in progress: retry when it has committed")]
-    InProgress,
-    #[error("{0} did not take over in time: see `stoa member list` for the current leader")]
-    TransferTimedOut(String),
-}
-
-/// A set of voters of which too few work.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct VoterShortfall {
-    voters: usize,
-    unreachable: Vec<String>,
-    behind: Vec<String>,
 }
 
 impl ObservedMembership {
@@ -217,74 +173,5 @@ impl ObservedMember {
                 Err(MembershipRefusal::TargetUnreachable(self.name.clone()))
             }
         }
-    }
-}
-
-impl MembershipRefusal {
-    /// Returns true if the refusal may end once more members have responded or caught up.
-    pub(crate) fn depends_on_health(&self) -> bool {
-        match self {
-            Self::TargetUnreachable(_)
-            | Self::TargetBehind(_)
-            | Self::NoQuorum(_)
-            | Self::WouldLoseQuorum(_) => true,
-            Self::UnknownMember(_)
-            | Self::LastVoter
-            | Self::NotVoter(_)
-            | Self::NameInUse
-            | Self::StillRunning(_)
-            | Self::InProgress
-            | Self::TransferTimedOut(_) => false,
-        }
-    }
-}
-
-impl From<MembershipRefusal> for TxnError {
-    /// The leader sends this to the replica that received the request. It has no variant for each
-    /// refusal, because a replica of an earlier release could not decode one.
-    fn from(refusal: MembershipRefusal) -> Self {
-        if let MembershipRefusal::UnknownMember(id) = refusal {
-            return Self::UnknownMember(id);
-        }
-        Self::Membership(refusal.to_string())
-    }
-}
-
-impl VoterShortfall {
-    fn needed(&self) -> usize {
-        self.voters / 2 + 1
-    }
-
-    fn responding(&self) -> usize {
-        self.voters - self.unreachable.len()
-    }
-
-    fn advice(&self) -> String {
-        match self.unreachable.first() {
-            Some(name) => format!(
-                "First start the unreachable servers, or remove them: `stoa member remove {name}`"
-            ),
-            None => "Retry when `stoa member list` shows that all have caught up".to_owned(),
-        }
-    }
-}
-
-impl fmt::Display for VoterShortfall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} voters must work", self.needed(), self.voters)?;
-        let mut conjunction = ", but";
-        for (names, state) in [
-            (&self.unreachable, "unreachable"),
-            (&self.behind, "behind the leader"),
-        ] {
-            let verb = match names.len() {
-                0 => continue,
-                1 => "is",
-                _ => "are",
-            };
-            write!(f, "{conjunction} {} {verb} {state}", names.join(", "))?;
-            conjunction = " and";
-        }
-        Ok(())
     }
 }

@@ -1,11 +1,14 @@
 //! Messages between replicas, encoded with postcard. New variants are only ever appended.
+//!
+//! Postcard has no field names, so the types are the protocol. That includes the tag of an `Option`,
+//! even where a replica always sends `Some`.
 
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::dedupe::DedupeRecord as Remembered;
 use crate::divergence::DigestSample;
@@ -35,14 +38,9 @@ pub(crate) const PROTOCOL: u16 = 2;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
     Append(AppendEntriesRequest<Types>),
-    Vote(
-        VoteRequest<Types>,
-        #[serde(deserialize_with = "appended")] Option<CandidateClaim>,
-    ),
-    PreVote(
-        VoteRequest<Types>,
-        #[serde(deserialize_with = "appended")] Option<CandidateClaim>,
-    ),
+    Vote(VoteRequest<Types>, Option<CandidateClaim>),
+    /// Without a claim, it only probes the log.
+    PreVote(VoteRequest<Types>, Option<CandidateClaim>),
     Transfer(TransferLeaderRequest<Types>),
     Snapshot(SnapshotRequest),
     Propose(ForwardedTxn),
@@ -56,22 +54,12 @@ pub(crate) enum PeerRequest {
     /// A one-way notice from the leader.
     Stored(LeaderStoredNotice),
     /// Checks whether the sender is still a member of its cluster.
-    Standing(
-        MembershipClaim,
-        #[serde(deserialize_with = "appended")] Option<ProcessNonce>,
-    ),
+    Standing(MembershipClaim, Option<ProcessNonce>),
 }
 
 /// A random number that a replica draws at each start. It distinguishes a copy from its original.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessNonce(pub(crate) u64);
-
-impl ProcessNonce {
-    /// A process of release 0.3.0 sends no report, and so differs from every process that does.
-    pub(crate) fn of(report: Option<&ReplicaReport>) -> Self {
-        report.map_or(Self(0), |it| it.process)
-    }
-}
 
 /// What a candidate adds to its request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +92,7 @@ pub(crate) enum MembershipStatus {
         /// `host:port` of the responding replica's API.
         api_addr: String,
     },
-    /// Another process runs as this member. Sent only in response to a claim with a nonce.
+    /// Another process runs as this member.
     Duplicate {
         /// `host:port` of that process.
         peer_addr: String,
@@ -167,8 +155,8 @@ pub(crate) enum PeerResponse {
     Status(
         ReplicaStatus,
         u32,
-        #[serde(deserialize_with = "appended")] Option<ReplicaCondition>,
-        #[serde(deserialize_with = "appended")] Option<Box<ReplicaReport>>,
+        Option<ReplicaCondition>,
+        Option<Box<ReplicaReport>>,
     ),
     Called(Result<Bytes, LeaderRefusal>),
     Changed(Result<NodeId, LeaderRefusal>),
@@ -177,10 +165,7 @@ pub(crate) enum PeerResponse {
     Failed(String),
     Marks(Vec<DigestSample>),
     /// Also has what the claimant is known to have had on disk.
-    Standing(
-        MembershipStatus,
-        #[serde(deserialize_with = "appended")] Option<DurablePoint>,
-    ),
+    Standing(MembershipStatus, Option<DurablePoint>),
 }
 
 /// What a replica adds to its status.
@@ -201,14 +186,6 @@ pub(crate) struct ReplicaReport {
     /// The members that do not keep up with it.
     pub(crate) behind: Vec<NodeId>,
     pub(crate) has_cluster_mismatch: bool,
-}
-
-/// Reads a last field that an earlier release does not send. That release ignores what follows the
-/// fields that it knows.
-fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    from: D,
-) -> Result<Option<T>, D::Error> {
-    Ok(Option::deserialize(from).unwrap_or_default())
 }
 
 /// Why the leader did not carry out a request.
@@ -286,53 +263,4 @@ pub(crate) struct FormedCluster {
 pub(crate) struct LeaderStoredNotice {
     pub(crate) vote: Vote,
     pub(crate) last: LogId,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::member::RaftRole;
-
-    #[test]
-    fn a_vote_request_is_compatible_with_release_0_3_0() {
-        let request = VoteRequest::<Types>::new(Vote::new(3, 1), None);
-        let old = (1_u32, request.clone());
-        let read = postcard::from_bytes(&postcard::to_stdvec(&old).unwrap()).unwrap();
-        assert!(matches!(read, PeerRequest::Vote(it, None) if it == request));
-        let candidacy = Some(CandidateClaim {
-            process: ProcessNonce(7),
-            candidate_has: DurablePoint::default(),
-            voter_had: DurablePoint::default(),
-        });
-        let new = postcard::to_stdvec(&PeerRequest::Vote(request, candidacy)).unwrap();
-        assert_eq!(postcard::from_bytes(&new), Ok(old));
-    }
-
-    #[test]
-    fn a_status_is_compatible_with_release_0_2_0() {
-        let status = ReplicaStatus {
-            id: 1,
-            name: "a".to_owned(),
-            role: RaftRole::Leader,
-            applied_index: Some(2),
-            revision: 3,
-            digest: 4,
-            epoch: 5,
-            leader: Some(1),
-            has_space: true,
-        };
-        // The index of the variant, and its fields.
-        let old = (9_u32, status.clone(), 77_u32);
-        let read = postcard::from_bytes(&postcard::to_stdvec(&old).unwrap()).unwrap();
-        assert!(matches!(read, PeerResponse::Status(it, 77, None, None) if it == status));
-        let condition = Some(ReplicaCondition {
-            wall_ms: 6,
-            obstacles: LeadershipObstacles::default(),
-            controllers_run: true,
-        });
-        let new = postcard::to_stdvec(&PeerResponse::Status(status, 77, condition, None)).unwrap();
-        assert_eq!(postcard::from_bytes(&new), Ok(old));
-        let read = postcard::from_bytes(&new).unwrap();
-        assert!(matches!(read, PeerResponse::Status(_, 77, it, None) if it == condition));
-    }
 }

@@ -30,8 +30,8 @@ pub(crate) struct ReplicaConditions {
 #[derive(Clone, Copy, Debug)]
 struct PeerSample {
     at: Instant,
-    /// The peer's wall clock at that instant. Release 0.2.0 does not send it.
-    wall_ms: Option<i64>,
+    /// The peer's wall clock at that instant.
+    wall_ms: i64,
     obstacles: LeadershipObstacles,
 }
 
@@ -39,7 +39,7 @@ struct PeerSample {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerCondition {
     /// How far its clock is ahead of this replica's.
-    pub(crate) offset_ms: Option<i64>,
+    pub(crate) offset_ms: i64,
     pub(crate) obstacles: LeadershipObstacles,
 }
 
@@ -68,10 +68,10 @@ impl ReplicaConditions {
     pub(crate) fn record(
         &self,
         status: &ReplicaStatus,
-        condition: Option<ReplicaCondition>,
+        condition: ReplicaCondition,
         sent: Instant,
     ) {
-        if condition.is_some_and(|it| it.controllers_run) {
+        if condition.controllers_run {
             let mut own = lock(&self.controllers);
             if *own == ControllerState::Failed {
                 *own = ControllerState::Standby;
@@ -80,10 +80,10 @@ impl ReplicaConditions {
         let sample = PeerSample {
             // A late response is thus too old to be used.
             at: sent + sent.elapsed() / 2,
-            wall_ms: condition.map(|it| it.wall_ms),
+            wall_ms: condition.wall_ms,
             obstacles: LeadershipObstacles {
                 disk_full: !status.has_space,
-                ..condition.map(|it| it.obstacles).unwrap_or_default()
+                ..condition.obstacles
             },
         };
         lock(&self.peers).insert(status.id, sample);
@@ -96,7 +96,7 @@ impl ReplicaConditions {
         let age = Some(sample.at.elapsed()).filter(|age| *age <= SAMPLE_AGE_MAX)?;
         let then_ms = self.wall_ms() - age.as_millis() as i64;
         Some(PeerCondition {
-            offset_ms: sample.wall_ms.map(|it| it.saturating_sub(then_ms)),
+            offset_ms: sample.wall_ms.saturating_sub(then_ms),
             obstacles: sample.obstacles,
         })
     }

@@ -70,7 +70,7 @@ fn register_condition_gauges(core: &ReplicaCore, to: &mut Registry) {
     gauge(to, "clock_skewed", help, u64::from(is_skewed));
     let offsets = PerPeerGauge::<f64>::default();
     for (id, node) in core.membership().nodes() {
-        if let Some(offset_ms) = core.conditions.peer(*id).and_then(|peer| peer.offset_ms) {
+        if let Some(offset_ms) = core.conditions.peer(*id).map(|peer| peer.offset_ms) {
             let labels = ([("peer", *id)], [("name", node.name.clone())]);
             offsets.get_or_create(&labels).set(offset_ms as f64 / 1e3);
         }

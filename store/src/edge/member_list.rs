@@ -17,8 +17,7 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct FetchedStatus {
     pub(crate) status: ReplicaStatus,
     pid: u32,
-    /// Release 0.3.0 sends none.
-    pub(crate) report: Option<ReplicaReport>,
+    pub(crate) report: ReplicaReport,
 }
 
 impl ReplicaCore {
@@ -30,7 +29,7 @@ impl ReplicaCore {
             .flatten()
             .filter(|it| it.status.id != self.id)
         {
-            self.records.record_status(&it.status, it.report.as_ref());
+            self.records.record_status(&it.status, &it.report);
         }
         // The leader judges too, because this replica may itself be behind.
         let leaders = fetched
@@ -39,12 +38,7 @@ impl ReplicaCore {
             .filter(|it| it.status.role == RaftRole::Leader);
         let leader = leaders.max_by_key(|it| it.status.epoch);
         let mut behind = self.report().behind;
-        behind.extend(
-            leader
-                .iter()
-                .flat_map(|it| &it.report)
-                .flat_map(|it| &it.behind),
-        );
+        behind.extend(leader.iter().flat_map(|it| &it.report.behind));
         let members = membership.nodes().zip(&fetched);
         members
             .map(|((id, node), fetched)| self.member(*id, node, fetched.as_ref(), &behind))
@@ -59,7 +53,7 @@ impl ReplicaCore {
         behind: &[NodeId],
     ) -> RaftMember {
         let status = fetched.map(|it| &it.status);
-        let report = fetched.and_then(|it| it.report.as_ref());
+        let report = fetched.map(|it| &it.report);
         RaftMember {
             id,
             name: node.name.clone(),
@@ -90,13 +84,13 @@ impl ReplicaCore {
                 .await
                 .ok()?
         };
-        let PeerResponse::Status(status, pid, _, report) = response else {
+        let PeerResponse::Status(status, pid, _, Some(report)) = response else {
             return None;
         };
         Some(FetchedStatus {
             status,
             pid,
-            report: report.map(|it| *it),
+            report: *report,
         })
     }
 

@@ -22,9 +22,9 @@ use crate::error::TxnError;
 use crate::item::NodeId;
 use crate::member::{NewMember, RaftNode, RaftRole};
 use crate::membership_plan::{
-    MemberHealth, MembershipPlan, MembershipRefusal, ObservedMember, ObservedMembership,
-    QuorumChange,
+    MemberHealth, MembershipPlan, ObservedMember, ObservedMembership, QuorumChange,
 };
+use crate::membership_refusal::MembershipRefusal;
 use crate::raft::{Membership, Types};
 use crate::wire::{FormationProbe, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 

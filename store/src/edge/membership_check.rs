@@ -253,7 +253,7 @@ impl ReplicaCore {
     pub(crate) async fn respond_to_claim(
         &self,
         claim: MembershipClaim,
-        process: Option<ProcessNonce>,
+        process: ProcessNonce,
     ) -> PeerResponse {
         if claim.cluster_id != self.cluster_id {
             return PeerResponse::Standing(self.status_of_other_cluster(claim), None);
@@ -266,12 +266,14 @@ impl ReplicaCore {
     }
 
     /// Returns the member's address, if a process other than the claimant runs there.
-    async fn running_original(&self, id: NodeId, claimant: Option<ProcessNonce>) -> Option<String> {
-        let claimant = claimant.filter(|it| self.records.has_other_process(id, *it))?;
+    async fn running_original(&self, id: NodeId, claimant: ProcessNonce) -> Option<String> {
+        if !self.records.has_other_process(id, claimant) {
+            return None;
+        }
         // The last ping may have reached the claimant's predecessor. Only a response after the claim
         // shows that both run at once.
         let found = self.fetch_status(id).await?;
-        let is_other = ProcessNonce::of(found.report.as_ref()) != claimant;
+        let is_other = found.report.process != claimant;
         let addr = self.membership().get_node(&id)?.peer_addr.clone();
         // Only the stored address decides which process is the original. Members with different
         // lists would otherwise stop both.
@@ -331,7 +333,6 @@ async fn query_status(
         .await
     {
         Ok(PeerResponse::Standing(status, had)) => Some((status, had.unwrap_or_default())),
-        // A replica of a release before 1a9ec0d closes the connection.
         Ok(_) | Err(_) => None,
     }
 }

@@ -146,11 +146,11 @@ async fn ping_loop(
 async fn ping(core: &ReplicaCore, link: &PeerLink) -> bool {
     let sent = Instant::now();
     match link.request(PeerRequest::Status, PING_TIMEOUT).await {
-        Ok(PeerResponse::Status(status, _, condition, report))
+        Ok(PeerResponse::Status(status, _, Some(condition), Some(report)))
             if status.role != RaftRole::Stopped =>
         {
             core.conditions.record(&status, condition, sent);
-            core.records.record_status(&status, report.as_deref());
+            core.records.record_status(&status, &report);
             true
         }
         Ok(_) | Err(_) => false,

@@ -65,16 +65,13 @@ impl PeerRecords {
     }
 
     /// Records a member's response to a request for its status.
-    pub(crate) fn record_status(&self, status: &ReplicaStatus, report: Option<&ReplicaReport>) {
+    pub(crate) fn record_status(&self, status: &ReplicaStatus, report: &ReplicaReport) {
         let own = self.applied();
         self.with_peer(status.id, |peer| {
-            let process = ProcessNonce::of(report);
-            if peer.process.replace(process) != Some(process) {
+            if peer.process.replace(report.process) != Some(report.process) {
                 peer.lag.reset();
             }
-            peer.durable = peer
-                .durable
-                .max(report.map(|it| it.durable).unwrap_or_default());
+            peer.durable = peer.durable.max(report.durable);
             peer.lag
                 .observe(status.applied_index.unwrap_or(0), own, self.now_ms());
         });

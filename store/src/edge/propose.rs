@@ -19,6 +19,7 @@ use crate::edge::queues::{QueuedTxn, TxnRequester};
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
 use crate::growth::grows;
+use crate::membership_refusal::MembershipRefusal;
 use crate::raft::{RaftHandle, Types};
 use crate::txn::TxnOutcome;
 use crate::wire::LeaderRefusal;
@@ -139,7 +140,7 @@ pub(crate) fn to_refusal(
         RaftError::APIError(
             error @ (ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_)),
-        ) => LeaderRefusal::Error(TxnError::Membership(error.to_string())),
+        ) => MembershipRefusal::Other(error.to_string()).into(),
         RaftError::Fatal(fatal) => LeaderRefusal::Error(
             fault
                 .get()

@@ -402,7 +402,7 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
         {
             failed("the candidate or this voter is outdated, or a copy".into())
         }
-        PeerRequest::Vote(rpc, _) => core
+        PeerRequest::Vote(rpc, Some(_)) => core
             .raft
             .vote(rpc)
             .await
@@ -428,7 +428,10 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
         PeerRequest::ReadIndex(_) => PeerResponse::Index(Err(LeaderRefusal::NotLeader)),
         PeerRequest::Status => core.status_response(),
         PeerRequest::Marks => PeerResponse::Marks(core.published.digest_samples()),
-        PeerRequest::Standing(claim, process) => core.respond_to_claim(claim, process).await,
+        PeerRequest::Standing(claim, Some(process)) => core.respond_to_claim(claim, process).await,
+        PeerRequest::Vote(_, None) | PeerRequest::Standing(_, None) => {
+            failed("the request does not identify its process".into())
+        }
         PeerRequest::Call(payload) => PeerResponse::Called(core.call_local(payload).await),
         PeerRequest::Change(change) => {
             PeerResponse::Changed(core.apply_member_change(change).await)

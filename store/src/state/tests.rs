@@ -303,7 +303,7 @@ fn evicting_values_does_not_change_results() {
                 evicted += 1;
             }
         }
-        let resident = there.view().iter().map(ItemSlot::resident_bytes).sum();
+        let resident: u64 = there.view().iter().map(ItemSlot::resident_bytes).sum();
         assert_eq!(there.resident().bytes(), resident);
     }
     assert!(evicted > 1_000);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use store::{NewMember, RaftRole, ReplicatedStore, TxnError, TxnOutcome};
+use store::{MembershipRefusal, NewMember, RaftRole, ReplicatedStore, TxnError, TxnOutcome};
 use tokio::task::JoinHandle;
 
 use crate::StoreTestResult;
@@ -124,7 +124,10 @@ async fn members_that_run_keep_their_names() -> StoreTestResult {
         };
         let refused = replicas[0].store.add_member(member).await;
         assert!(
-            matches!(&refused, Err(TxnError::Membership(why)) if why.contains("is running")),
+            matches!(
+                &refused,
+                Err(TxnError::Membership(MembershipRefusal::NameInUse))
+            ),
             "{refused:?}"
         );
     }

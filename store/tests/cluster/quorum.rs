@@ -29,10 +29,10 @@ async fn start(cluster: &mut StoreTestCluster, names: &[&str]) -> Vec<(TestRepli
 }
 
 fn assert_refused(result: Result<(), TxnError>, reason: &str) {
-    let Err(TxnError::Membership(text)) = result else {
+    let Err(TxnError::Membership(refusal)) = result else {
         panic!("{result:?}");
     };
-    assert!(text.contains(reason), "{text}");
+    assert!(refusal.to_string().contains(reason), "{refusal}");
 }
 
 async fn voters(store: &ReplicatedStore) -> Vec<NodeId> {
