@@ -260,7 +260,6 @@ impl<'a> DefragSearch<'a> {
                 .map(|framework| &**framework),
             strategy: cached.map_or(Strategy::Spread, |pool| pool.placement),
             expected_duration: task.expected_duration,
-            has_pool_time_limit: self.cache.run_time_of(pool).is_limited(),
             bypass: HoldBypass::NONE,
             is_placeholder: false,
             offered: None,

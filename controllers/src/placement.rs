@@ -17,11 +17,9 @@ mod topology;
 
 use k8s_openapi::api::core::v1::Toleration;
 use manifests::duration::Span;
-use manifests::feasibility::{
-    Infeasibility, TaskRequirements, maintenance_conflict, tolerates_cordon,
-};
+use manifests::feasibility::{TaskRequirements, maintenance_conflict, tolerates_cordon};
 use manifests::kinds::gpu::{GpuDemand, GpuSelector};
-use manifests::kinds::{Ability, Constraint, Scheduler, Strategy};
+use manifests::kinds::{Constraint, Scheduler, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
 
@@ -77,8 +75,6 @@ pub(crate) struct PlacementRequest<'a> {
     pub strategy: Strategy,
     /// Expected run time, if known.
     pub expected_duration: Option<Span>,
-    /// Whether the pool limits the run time.
-    pub has_pool_time_limit: bool,
     /// The soft holds whose capacity the request may take.
     pub bypass: &'a HoldBypass,
     /// Whether it stands for tasks that are not known yet.
@@ -385,9 +381,6 @@ fn check_agent_properties(
         };
         agent.properties().check(&requirements)?;
     }
-    if request.has_pool_time_limit && !agent.abilities.contains(Ability::PoolRunTime) {
-        return Err(Infeasibility::MissingAbility(Ability::PoolRunTime).into());
-    }
     request.external_framework().map_or(Ok(()), |framework| {
         let wanted = framework.check_agent(agent, request.pool);
         wanted.map_err(PlacementObstacle::NotOffered)
@@ -397,7 +390,6 @@ fn check_agent_properties(
 /// Whether the agent's resources may be offered to the framework for this pool, whatever its tasks are.
 #[must_use]
 pub(crate) fn may_offer(
-    cache: &ObjectCache,
     framework: &CachedFramework,
     pool: &CachedPool,
     agent: &CachedAgent,
@@ -407,8 +399,6 @@ pub(crate) fn may_offer(
     agent.properties().check_taints(&tolerations, true).is_ok()
         && framework.check_agent(agent, &pool.name).is_ok()
         && maintenance_conflict(&agent.maintenance, None, now.ms()).is_none()
-        && (agent.abilities.contains(Ability::PoolRunTime)
-            || !cache.run_time_of(&pool.name).is_limited())
 }
 
 #[cfg(test)]

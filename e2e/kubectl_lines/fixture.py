@@ -42,7 +42,7 @@ POD = Key("Pod", "main", "p")
 POD_NODE = Key("Node", "", "busy")
 CAPACITY = {"cpus": "1", "mem": "8Gi", "disk": "100Gi"}
 # With this status the node takes the Pod. Only a bound Pod has a grace period, and is evicted by a drain.
-AGENT_STATUS = {"capacity": CAPACITY, "allocatable": CAPACITY, "bootId": "b", "abilities": ["Images", "Mounts", "Pods", "Seccomp", "Users"]}
+AGENT_STATUS = {"capacity": CAPACITY, "allocatable": CAPACITY, "bootId": "b", "abilities": ["Images", "Mounts", "Seccomp", "Users"]}
 
 
 def manifest(kind: str, name: str, app: str = "web", namespace: str = "", **fields: object) -> Object:

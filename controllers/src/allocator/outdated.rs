@@ -57,7 +57,7 @@ pub(super) fn by_agent(
         }
         let framework = cache.frameworks.get(&offer.target.framework);
         let recipient = framework.zip(cache.pools.get(&offer.pool));
-        recipient.is_some_and(|(framework, pool)| !may_offer(cache, framework, pool, agent, now))
+        recipient.is_some_and(|(framework, pool)| !may_offer(framework, pool, agent, now))
     }))
 }
 

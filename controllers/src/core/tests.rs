@@ -41,7 +41,6 @@ impl CoreFixture {
         for name in ["/a1", "/a2"] {
             let status = json!({
                 "phase": "Ready", "allocatable": {"cpus": "4", "disk": "10Gi"},
-                "abilities": ["PersistentVolumes"],
                 "csiPlugins": [{"driver": "d", "nodeId": name, "maxVolumes": 2}],
             });
             fixture.observe("agents", name, json!({"spec": {}, "status": status}));

@@ -119,7 +119,7 @@ fn largest_agent(
         .filter_map(|(_, name)| {
             let agent = view.cache.agents.get(name)?;
             let account = view.ledger.account(name);
-            if !may_offer(view.cache, framework, pool, agent, view.now)
+            if !may_offer(framework, pool, agent, view.now)
                 || account.excluding_reservation(&pool.name).is_some()
             {
                 return None;

@@ -187,7 +187,7 @@ fn all_declined(
             cache
                 .pools
                 .get(*pool)
-                .is_some_and(|pool| may_offer(cache, framework, pool, agent, now))
+                .is_some_and(|pool| may_offer(framework, pool, agent, now))
         });
         let blocked = |pool: &ObjectName| {
             let to = (framework.key.clone(), pool.clone(), agent.name.clone());

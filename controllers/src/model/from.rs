@@ -292,7 +292,7 @@ impl Cacheable for CachedAgent {
             attributes,
             csi_plugins: status.csi_plugins,
             offered_attributes: kind.spec.attributes,
-            abilities: AbilitySet::from_reported(status.abilities.as_deref()),
+            abilities: AbilitySet::from_reported(status.abilities.as_deref().unwrap_or_default()),
             taints: kind.spec.taints,
             drain: kind.spec.drain,
             maintenance: kind.spec.maintenance,

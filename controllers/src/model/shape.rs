@@ -91,8 +91,6 @@ pub struct ClaimRule {
     pub name: ObjectName,
     /// Where it can be mounted.
     pub location: ClaimLocation,
-    /// Whether the agent must make the task wait for an import.
-    pub awaits_import: bool,
     /// Set if its volume counts against a CSI plugin's maximum.
     pub csi: Option<CsiClaim>,
 }

@@ -276,7 +276,6 @@ impl ObjectCache {
                 driver: driver.into(),
                 key: task.key.sibling(&reference.claim_name),
             }),
-            awaits_import: claim.is_some_and(storage::awaits_import),
         };
         (rule, size.unwrap_or_default())
     }

@@ -2,9 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::feasibility::Infeasibility;
-use manifests::kinds::Ability;
-
 use super::PlacementObstacle;
 use crate::ledger::AgentAccount;
 use crate::model::{CachedAgent, ClaimLocation, ClaimRule, CsiClaim, TaskShape, VolumeCandidate};
@@ -22,13 +19,7 @@ pub(super) fn check<'a>(
         terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
     };
     let mut taken = BTreeMap::new();
-    for ClaimRule {
-        name,
-        location,
-        awaits_import,
-        ..
-    } in claims
-    {
+    for ClaimRule { name, location, .. } in claims {
         let is_possible = match location {
             ClaimLocation::Volume(key) => account.has_volume(key),
             ClaimLocation::OneOf(candidates) => {
@@ -42,9 +33,6 @@ pub(super) fn check<'a>(
                 Some(driver) => PlacementObstacle::MissingCsiDriver(driver.to_owned()),
                 None => PlacementObstacle::UnreachableClaim(name.clone()),
             });
-        }
-        if *awaits_import && !agent.abilities.contains(Ability::AwaitImport) {
-            return Err(Infeasibility::MissingAbility(Ability::AwaitImport).into());
         }
     }
     Ok(())

@@ -92,7 +92,6 @@ impl<'a> ColocatedRequest<'a> {
                 .iter()
                 .filter_map(|task| task.expected_duration)
                 .max(),
-            has_pool_time_limit: cache.run_time_of(&pool.name).is_limited(),
             bypass,
             is_placeholder: self.tasks.iter().any(|task| task.is_placeholder()),
             offered: None,

@@ -51,7 +51,6 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         failures: None,
         strategy,
         expected_duration: None,
-        has_pool_time_limit: false,
         bypass: HoldBypass::NONE,
         is_placeholder: false,
         offered: None,
@@ -336,7 +335,7 @@ fn a_bridged_task_avoids_an_agent_without_pod_addresses() {
         let condition = json!({"type": "NetworkUnavailable", "status": "True", "reason": reason});
         let agent = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "n1", "uid": "n1"},
-            "spec": {}, "status": {"phase": "Ready", "conditions": [condition]},
+            "spec": {}, "status": {"phase": "Ready", "abilities": ["Mounts"], "conditions": [condition]},
         });
         observe(&mut cache, "agents", &agent);
         task(&mut cache, "t", "web", &json!({"network": {"mode": mode}}));
@@ -370,7 +369,7 @@ fn a_bridged_task_prefers_an_agent_without_a_network_condition() {
         let condition = json!({"type": "NetworkDegraded", "status": status});
         let agent = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "n1", "uid": "n1"},
-            "spec": {}, "status": {"phase": "Ready", "conditions": [condition]},
+            "spec": {}, "status": {"phase": "Ready", "abilities": ["Mounts"], "conditions": [condition]},
         });
         observe(&mut cache, "agents", &agent);
         task(&mut cache, "t", "web", &json!({"network": {"mode": mode}}));

@@ -59,7 +59,7 @@ pub(super) fn idle_offers<'a>(
         let agent = cache.agents.get(&offer.target.agent);
         offer.phase == OfferState::Open
             && demands.idle_at(cache, offer) <= now
-            && agent.is_some_and(|agent| may_offer(cache, framework, pool, agent, now))
+            && agent.is_some_and(|agent| may_offer(framework, pool, agent, now))
     });
     idle.take(OLDEST_MAX).collect()
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use manifests::duration::Span;
-use manifests::kinds::Ability;
 use serde_json::json;
 
 use super::reservations::displaced_start;
@@ -40,8 +39,8 @@ enum ExtensionConflict {
     PoolMaximum(Span),
     #[error("it has already reached that limit")]
     TooLate,
-    #[error("its agent is too old to extend a run; upgrade the agent")]
-    OldAgent,
+    #[error("its agent has been deleted")]
+    AgentDeleted,
     #[error("its agent's capacity is held for a task that waits")]
     Hold,
     #[error("a reservation needs its capacity at {}", txn::format_time(*.0))]
@@ -52,7 +51,7 @@ impl ExtensionConflict {
     /// Whether it is worth checking again although the task has not changed.
     const fn is_temporary(self) -> bool {
         match self {
-            Self::OldAgent | Self::Hold | Self::Booking(_) => true,
+            Self::AgentDeleted | Self::Hold | Self::Booking(_) => true,
             Self::PoolMaximum(_) | Self::TooLate => false,
         }
     }
@@ -185,8 +184,7 @@ impl<'a> RunExtension<'a> {
             return Err(ExtensionConflict::TooLate);
         }
         let agent = cache.agents.get(self.agent);
-        let agent = agent.filter(|agent| agent.abilities.contains(Ability::RunTimeExtension));
-        let agent = agent.ok_or(ExtensionConflict::OldAgent)?;
+        let agent = agent.ok_or(ExtensionConflict::AgentDeleted)?;
         let deadline = self.deadline(limit);
         // Holds concern unreserved capacity, and do not wait for a task that is evicted at any time.
         let is_awaited = !self.task.is_reserved() && !self.task.is_revocable();

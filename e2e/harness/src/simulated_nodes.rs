@@ -196,7 +196,7 @@ impl NodeSimulation {
         if self.system == ClusterSystem::Stoa {
             let agent = json!({"metadata": metadata, "spec": {}});
             let capacity = json!({"cpus": "64", "mem": "256Gi", "disk": "1Ti"});
-            let abilities = ["Images", "Mounts", "Pods", "Seccomp", "Users"];
+            let abilities = ["Images", "Mounts", "Seccomp", "Users"];
             return commit(client, registration(name, agent, &capacity, &abilities)).await;
         }
         let capacity =
@@ -216,7 +216,10 @@ impl NodeSimulation {
             ClusterSystem::Stoa => (
                 "POST",
                 format!("{AGENTS}/{name}/heartbeat"),
-                json!({"bootId": "b"}),
+                json!({
+                    "bootId": "b", "serial": {"number": 0, "nonce": 0},
+                    "clockS": Timestamp::now().as_second(),
+                }),
             ),
             ClusterSystem::Kubernetes => {
                 let lease = json!({"spec": {"renewTime": MicroTime(Timestamp::now())}});

@@ -127,7 +127,7 @@ pub(crate) fn registration(name: &str) -> TransactionOperation {
     let status = json!({ "status": {
         "capacity": resources, "allocatable": resources, "address": "192.0.2.1:5051",
         "bootId": "boot",
-        "abilities": ["Images", "Mounts", "NamespaceUser", "Pods", "PersistentVolumes"],
+        "abilities": ["Images", "Mounts", "NamespaceUser"],
     }});
     status_patch(("stoa.dev/v1", "agents", name), status)
 }

@@ -11,7 +11,7 @@ use super::task::TaskSpec;
 /// A feature that a task may require of its agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ability {
-    /// Runs container images.
+    /// Runs container images, and mounts them as volumes.
     Images,
     /// Provides volumes, a read-only root file system, or a network namespace.
     Mounts,
@@ -23,58 +23,37 @@ pub enum Ability {
     UserNamespaces,
     /// Runs commands as the unprivileged user of their namespace (`spec.namespaceUser`).
     NamespaceUser,
-    /// Gives that user the uid in `spec.namespaceUid`. An older agent would choose one itself.
-    NamespaceUid,
-    /// Runs the tasks of Pods (`spec.pod`), and tasks with `initProcess: false`.
-    Pods,
-    /// Keeps persistent volumes. An older agent would give the task an empty directory instead.
-    PersistentVolumes,
-    /// Mounts `nfs` volumes. An older agent would give the task an empty directory instead.
+    /// Mounts `nfs` volumes.
     Nfs,
-    /// Mounts `image` volumes. An older agent would give the task an empty directory instead.
-    ImageVolumes,
-    /// Provides claims as block devices. An older agent would have the plugin format them.
+    /// Provides claims as block devices.
     BlockVolumes,
-    /// Starts no task on a claim that awaits an import. An older agent would start it without its data.
-    AwaitImport,
     /// Applies AppArmor profiles.
     AppArmor,
-    /// Stops a run at the time limit of its pool. An older agent would let it run on.
-    PoolRunTime,
-    /// Extends the time limit of a run. An older agent would stop it at the first limit.
-    RunTimeExtension,
-    /// Runs a command as its submitter's account. An older agent would use the namespace's user.
+    /// Runs a command as its submitter's account.
     SubmitterAccount,
-    /// Connects a command to its client (`spec.attach`). An older agent would give it an empty input.
+    /// Connects a command to its client (`spec.attach`).
     Attach,
-    /// Tells the Pods of a gang their ranks and peers.
-    Peers,
     /// Runs a task that has a `submission`.
     Submissions,
+    /// Stops the run that `status.eviction` names.
+    Evictions,
 }
 
 impl Ability {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 13] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
         Self::Seccomp,
         Self::UserNamespaces,
         Self::NamespaceUser,
-        Self::NamespaceUid,
-        Self::Pods,
-        Self::PersistentVolumes,
         Self::Nfs,
-        Self::ImageVolumes,
         Self::BlockVolumes,
-        Self::AwaitImport,
         Self::AppArmor,
-        Self::PoolRunTime,
-        Self::RunTimeExtension,
         Self::SubmitterAccount,
         Self::Attach,
-        Self::Peers,
         Self::Submissions,
+        Self::Evictions,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -87,20 +66,13 @@ impl Ability {
             Self::Seccomp => "Seccomp",
             Self::UserNamespaces => "UserNamespaces",
             Self::NamespaceUser => "NamespaceUser",
-            Self::NamespaceUid => "NamespaceUid",
-            Self::Pods => "Pods",
-            Self::PersistentVolumes => "PersistentVolumes",
             Self::Nfs => "Nfs",
-            Self::ImageVolumes => "ImageVolumes",
             Self::BlockVolumes => "BlockVolumes",
-            Self::AwaitImport => "AwaitImport",
             Self::AppArmor => "AppArmor",
-            Self::PoolRunTime => "PoolRunTime",
-            Self::RunTimeExtension => "RunTimeExtension",
             Self::SubmitterAccount => "SubmitterAccount",
             Self::Attach => "Attach",
-            Self::Peers => "Peers",
             Self::Submissions => "Submissions",
+            Self::Evictions => "Evictions",
         }
     }
 }
@@ -115,20 +87,13 @@ impl fmt::Display for Ability {
             Self::Seccomp => "filter system calls",
             Self::UserNamespaces => "give a task a user namespace",
             Self::NamespaceUser => "run a command as the unprivileged user of its namespace",
-            Self::NamespaceUid => "run a command with the uid of its namespace",
-            Self::Pods => "run Pods",
-            Self::PersistentVolumes => "keep persistent volumes",
             Self::Nfs => "mount NFS exports",
-            Self::ImageVolumes => "mount images as volumes",
             Self::BlockVolumes => "provide block volumes",
-            Self::AwaitImport => "make a task wait for the import of its claim",
             Self::AppArmor => "apply AppArmor profiles",
-            Self::PoolRunTime => "enforce the time limits of a pool",
-            Self::RunTimeExtension => "extend the time limit of a run",
             Self::SubmitterAccount => "run a command as its submitter's account",
             Self::Attach => "connect a command to `stoa run`",
-            Self::Peers => "tell a Pod its rank and its peers",
             Self::Submissions => "run a script, or pass on its submitter's variables",
+            Self::Evictions => "act on `status.eviction`",
         })
     }
 }
@@ -154,7 +119,7 @@ impl AbilitySet {
     /// Returns all features but the named ones.
     #[must_use]
     pub fn without(names: &[String]) -> Self {
-        Self(Self::all().0 & !Self::from_reported(Some(names)).0)
+        Self(Self::all().0 & !Self::from_reported(names).0)
     }
 
     /// Whether the set has this ability.
@@ -169,18 +134,11 @@ impl AbilitySet {
         Ability::ALL.into_iter().collect()
     }
 
-    /// Parses an agent's reported abilities. Agents of releases before b2da768 report none: they
-    /// are assumed to have every ability of their release, and fail the tasks that they cannot run.
+    /// Parses an agent's reported abilities, and ignores the names that decide no placement.
     #[must_use]
-    pub fn from_reported(names: Option<&[String]>) -> Self {
-        let can = |one: &Ability| match names {
-            Some(names) => names.iter().any(|name| name == one.name()),
-            None => matches!(
-                one,
-                Ability::Images | Ability::Mounts | Ability::Users | Ability::Seccomp
-            ),
-        };
-        Ability::ALL.into_iter().filter(can).collect()
+    pub fn from_reported(names: &[String]) -> Self {
+        let is_named = |ability: &Ability| names.iter().any(|name| name == ability.name());
+        Ability::ALL.into_iter().filter(is_named).collect()
     }
 
     /// Returns the abilities that a task needs.
@@ -190,7 +148,10 @@ impl AbilitySet {
         let network = spec.network.as_ref();
         let has_volume = |is_wanted: fn(&Volume) -> bool| spec.volumes.iter().any(is_wanted);
         let own = wanted([
-            (Ability::Images, spec.image.is_some()),
+            (
+                Ability::Images,
+                spec.image.is_some() || has_volume(|volume| volume.image.is_some()),
+            ),
             (
                 Ability::Mounts,
                 needs_mounts(spec, &spec.volume_mounts)
@@ -211,24 +172,13 @@ impl AbilitySet {
             ),
             (Ability::UserNamespaces, spec.host_users == Some(false)),
             (Ability::Attach, spec.attach.is_some()),
-            (Ability::NamespaceUser, spec.runs_as_namespace_user()),
-            (Ability::NamespaceUid, spec.namespace_uid.is_some()),
+            (
+                Ability::NamespaceUser,
+                spec.runs_as_namespace_user() || spec.namespace_uid.is_some(),
+            ),
             (Ability::Submissions, spec.submission.is_some()),
             (Ability::SubmitterAccount, spec.host_account().is_some()),
-            (
-                Ability::Peers,
-                spec.pod.as_ref().is_some_and(|pod| pod.rank.is_some()),
-            ),
-            (
-                Ability::Pods,
-                spec.pod.is_some() || spec.init_process == Some(false),
-            ),
-            (
-                Ability::PersistentVolumes,
-                has_volume(|one| one.persistent_read_only().is_some()),
-            ),
             (Ability::Nfs, has_volume(|one| one.nfs.is_some())),
-            (Ability::ImageVolumes, has_volume(|one| one.image.is_some())),
             (Ability::BlockVolumes, has_volume(Volume::is_block)),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
@@ -320,26 +270,22 @@ mod tests {
                 json!({"network": {"mode": "Bridge"}}),
                 Some(Ability::Mounts),
             ),
+            (
+                json!({"volumes": [{"name": "v", "image": {"reference": "app"}}]}),
+                Some(Ability::Images),
+            ),
+            (json!({"namespaceUid": 2000}), Some(Ability::NamespaceUser)),
             (json!({"user": "web"}), Some(Ability::Users)),
             (json!({"securityContext": filtered}), Some(Ability::Seccomp)),
         ] {
             let needed = AbilitySet::required_by(&serde_json::from_value(spec.clone()).unwrap());
-            assert_eq!(
-                needed.first_missing_from(AbilitySet::from_reported(Some(&[]))),
-                expected,
-                "{spec}"
-            );
-            assert_eq!(
-                needed.first_missing_from(AbilitySet::from_reported(None)),
-                None,
-                "{spec}"
-            );
+            let lacking = needed.first_missing_from(AbilitySet::default());
+            assert_eq!(lacking, expected, "{spec}");
         }
     }
 
     #[test]
     fn only_a_relative_writable_persistent_volume_needs_no_mounts() {
-        let names = ["PersistentVolumes".to_owned()];
         for (path, read_only, expected) in [
             ("data", false, None),
             ("data", true, Some(Ability::Mounts)),
@@ -350,31 +296,15 @@ mod tests {
                 "volumeMounts": [{"name": "v", "mountPath": path}],
             });
             let needed = AbilitySet::required_by(&serde_json::from_value(spec).unwrap());
-            let lacking = |names| needed.first_missing_from(AbilitySet::from_reported(names));
-            assert_eq!(lacking(Some(&names)), expected, "{path} {read_only}");
-            assert_eq!(lacking(None), Some(Ability::PersistentVolumes));
+            let lacking = needed.first_missing_from(AbilitySet::default());
+            assert_eq!(lacking, expected, "{path} {read_only}");
         }
     }
 
     #[test]
-    fn an_agent_that_chooses_uids_itself_gets_no_task_with_one() {
-        let spec = json!({"command": ["id"], "namespaceUser": true, "namespaceUid": 2000});
-        let needed = AbilitySet::required_by(&serde_json::from_value(spec).unwrap());
-        let older = AbilitySet::from_reported(Some(&["NamespaceUser".to_owned()]));
-        let lacking = needed.first_missing_from(older);
-        assert_eq!(lacking, Some(Ability::NamespaceUid));
-    }
-
-    #[test]
-    fn agent_without_reported_abilities_lacks_user_namespaces() {
-        let spec = serde_json::from_value(json!({"image": "app", "hostUsers": false}));
-        let needed = AbilitySet::required_by(&spec.unwrap());
-        let lacking = needed.first_missing_from(AbilitySet::from_reported(None));
-        assert_eq!(lacking, Some(Ability::UserNamespaces));
-        let names = ["Images", "UserNamespaces", "Later"].map(str::to_owned);
-        assert_eq!(
-            needed.first_missing_from(AbilitySet::from_reported(Some(&names))),
-            None
-        );
+    fn unknown_names_are_ignored() {
+        let names = ["Images", "Pods", "Later"].map(str::to_owned);
+        let expected = AbilitySet::from_iter([Ability::Images]);
+        assert_eq!(AbilitySet::from_reported(&names), expected);
     }
 }

@@ -377,7 +377,7 @@ pub struct AgentStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
     /// Features that the agent supports: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`,
-    /// `NamespaceUser`, `Pods`, `PersistentVolumes`, `Nfs`. A task is placed only on agents that have
+    /// `NamespaceUser`, `Nfs`, `BlockVolumes`, `AppArmor`. A task is placed only on agents that have
     /// all the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,

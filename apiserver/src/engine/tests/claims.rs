@@ -163,14 +163,9 @@ async fn a_persistent_volume_owns_only_data_that_goes_with_it() {
     assert_eq!(owner(), "Namespace");
 }
 
-async fn add_agent(fixture: &EngineFixture, name: &str, abilities: &[&str]) {
+async fn add_agent(fixture: &EngineFixture, name: &str) {
     fixture
         .create("agents", named(name, json!({})))
-        .await
-        .unwrap();
-    let status = json!({"status": {"abilities": abilities}});
-    fixture
-        .merge("agents", name, "status", status)
         .await
         .unwrap();
 }
@@ -189,18 +184,15 @@ async fn restore(fixture: &EngineFixture, name: &str, class: &str, original: &Va
 }
 
 #[tokio::test]
-async fn only_a_new_volume_on_a_capable_agent_awaits_an_import() {
+async fn only_a_new_volume_awaits_an_import() {
     let fixture = claim_and_tasks("Delete").await;
-    add_agent(&fixture, "a1", &["AwaitImport"]).await;
-    add_agent(&fixture, "old", &["PersistentVolumes"]).await;
+    add_agent(&fixture, "a1").await;
     let annotate = async |value: Option<&str>| {
         let patch = json!({"metadata": {"annotations": {AWAITS_IMPORT_ANNOTATION: value}}});
         fixture.merge(CLAIMS, "c", "", patch).await
     };
     assert_eq!(annotate(Some("no")).await.unwrap_err().code(), 422);
     annotate(Some("true")).await.unwrap();
-    let refusal = bind(&fixture, "t1", "old").await.unwrap_err();
-    assert!(refusal.message().contains("needs an upgrade"), "{refusal}");
     let name = provision(&fixture).await;
     let key = objects::keys::object("stoa.dev", "volumes", Some("kube-system"), &name);
     for (value, expected) in [(Some("true"), true), (None, false), (Some("true"), false)] {
@@ -213,7 +205,7 @@ async fn only_a_new_volume_on_a_capable_agent_awaits_an_import() {
 #[tokio::test]
 async fn a_restored_claim_gets_the_retained_volume_of_its_original() {
     let fixture = claim_and_tasks("Retain").await;
-    add_agent(&fixture, "a1", &[]).await;
+    add_agent(&fixture, "a1").await;
     let name = provision(&fixture).await;
     let uid = fixture.get(CLAIMS, "c").await.unwrap()["metadata"]["uid"].take();
     remove(&fixture, CLAIMS, "c").await;

@@ -110,7 +110,10 @@ impl ReplayHosts {
                 .objects
                 .get("agents", &key)
                 .map(|agent| &agent["spec"]["group"]["resources"]);
-            let ready = json!({"status": {"phase": AgentPhase::Ready, "allocatable": resources}});
+            let ready = json!({"status": {
+                "phase": AgentPhase::Ready, "allocatable": resources,
+                "abilities": manifests::kinds::AbilitySet::default().missing_names(),
+            }});
             server.patch("agents", &key, &ready).ok();
         }
         if self.next_renewal_ms <= now_ms {

@@ -47,7 +47,7 @@ impl ExternalFrameworks {
                 && cache
                     .pools
                     .get(&offer.pool)
-                    .is_some_and(|pool| may_offer(cache, other, pool, agent, now))
+                    .is_some_and(|pool| may_offer(other, pool, agent, now))
                 && other
                     .demand
                     .requirements

@@ -126,7 +126,7 @@ impl AllocationRound<'_> {
                 continue;
             };
             let agent = self.cache.agents.get(&name).filter(|agent| {
-                may_offer(self.cache, &to.framework, pool, agent, self.now)
+                may_offer(&to.framework, pool, agent, self.now)
                     && !self.would_drop_launch(to, &name)
             });
             if agent.is_some_and(|agent| {

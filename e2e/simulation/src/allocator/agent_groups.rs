@@ -110,6 +110,6 @@ pub(super) fn registration(agent: &Value) -> Value {
         "phase": "Ready",
         "bootId": "1",
         "allocatable": agent["spec"]["group"]["resources"],
-        "abilities": ["Images", "Mounts", "Users", "Seccomp", "Pods"],
+        "abilities": ["Images", "Mounts", "Users", "Seccomp"],
     }})
 }

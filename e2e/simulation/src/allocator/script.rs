@@ -277,7 +277,7 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
     let csi_volumes = from
         .text("csi-volumes")
         .and_then(|it| it.parse::<i32>().ok());
-    let abilities = from.text("can").map(names);
+    let abilities = names(from.text("can").unwrap_or("Images,Mounts,Users,Seccomp"));
     let cards = from.text("cards").map(names);
     let disabled_gpus = from.text("disabled-gpus").map(names);
     let full = from

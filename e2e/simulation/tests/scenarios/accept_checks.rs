@@ -49,7 +49,7 @@ fn the_agent_must_suit_the_task() {
             json!({"affinity": {"nodeAffinity": required}}),
             "tasks[0].spec.affinity",
         ),
-        (json!({"initProcess": false, "image": "i"}), "tasks[0].spec"),
+        (json!({"hostUsers": false, "image": "i"}), "tasks[0].spec"),
         (json!({"expectedDuration": "10m"}), ""),
         (
             json!({"expectedDuration": "2h"}),

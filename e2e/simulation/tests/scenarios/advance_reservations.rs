@@ -191,7 +191,7 @@ fn a_start_in_two_days_admits_a_task_without_a_limit_and_evicts_it_then() {
     check(
         "pool a
          pool b max=90d
-         agent n1 cpus=4 can=PoolRunTime
+         agent n1 cpus=4
          framework f pool=b
          reservation r pool=a cpus=4 starts=174000 expires=175000
          pass 1

@@ -569,7 +569,7 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
         "ResourcePool",
         "runTime",
         "pool p default=1m
-         agent n1 cpus=1 can=PoolRunTime
+         agent n1 cpus=1
          framework f pool=p
          task t count=2 framework=f cpus=1
          pass 1

@@ -24,7 +24,7 @@ fn under_used(pool: &str, restart: &str) -> ControllerSimulation {
          provision g ready
          pass 1000
          run t
-         agent n1 cpus=4 can=Pods"
+         agent n1 cpus=4"
     );
     play(&mut sim, &script);
     sim

@@ -134,8 +134,8 @@ fn the_plan_counts_future_hosts_and_planned_tasks() {
 /// Zone a has two agents of no group, so that a script can name them.
 const ZONES: &str = "pool p
     framework f pool=p
-    agent a1 cpus=1 zone=a can=Pods
-    agent a2 cpus=1 zone=a can=Pods
+    agent a1 cpus=1 zone=a
+    agent a2 cpus=1 zone=a
     agentgroup a cpus=1 zone=a idle=10m
     agentgroup b cpus=1 zone=b idle=10m";
 

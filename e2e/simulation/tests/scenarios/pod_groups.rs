@@ -51,15 +51,12 @@ const CASES: [(Option<&str>, Option<&str>, bool, bool); 5] = [
 fn a_pod_group_that_is_used_again_is_a_gang_again() {
     for case @ (first, second, overlaps, starts) in CASES {
         let mut it = ControllerSimulation::default();
-        play(
-            &mut it,
-            "pool p\nframework f pool=p\nagent n1 cpus=2 can=Pods",
-        );
+        play(&mut it, "pool p\nframework f pool=p\nagent n1 cpus=2");
         it.server.put("tasks", pod("p1", first)).unwrap();
         it.server.put("tasks", pod("p2", first)).unwrap();
         play(
             &mut it,
-            "pass 100\nrun p1\nrun p2\nagent n1 cpus=2 can=Pods cordoned",
+            "pass 100\nrun p1\nrun p2\nagent n1 cpus=2 cordoned",
         );
         if !overlaps {
             finish(&mut it);
@@ -68,7 +65,7 @@ fn a_pod_group_that_is_used_again_is_a_gang_again() {
         if overlaps {
             finish(&mut it);
         }
-        let tasks = play(&mut it, "agent n1 cpus=2 can=Pods\npass 1000\nshow tasks");
+        let tasks = play(&mut it, "agent n1 cpus=2\npass 1000\nshow tasks");
         assert_eq!(tasks.contains("p3 Staging"), starts, "{case:?}\n{tasks}");
         it.server.put("tasks", pod("p4", second)).unwrap();
         let tasks = play(&mut it, "pass 1000\nshow tasks");

@@ -12,7 +12,7 @@ fn a_run_gets_the_limit_of_its_pool_when_it_is_bound() {
          task own framework=f cpus=1 max=5m
          task service framework=f cpus=1 restart=Always
          pass 600000
-         agent n1 cpus=4 can=PoolRunTime
+         agent n1 cpus=4
          show status kind=tasks name=plain fields=state,process.maxRunTime
          show status kind=tasks name=own fields=process.maxRunTime
          show status kind=tasks name=service fields=process.maxRunTime",
@@ -26,24 +26,11 @@ fn a_run_gets_the_limit_of_its_pool_when_it_is_bound() {
 fn a_task_of_an_external_framework_gets_the_limit_too() {
     check(
         "pool a default=1m
-         agent n1 cpus=4 can=PoolRunTime
+         agent n1 cpus=4
          framework f pool=a external
          accept n1 tasks=t cpus=1
          show status kind=tasks name=t fields=process.maxRunTime",
         "\"1m\"",
-    );
-}
-
-#[test]
-fn an_agent_that_cannot_enforce_a_pools_limit_is_not_used() {
-    check(
-        "pool a default=1m
-         agent old cpus=4 can=Pods
-         framework f pool=a
-         task t framework=f cpus=1
-         pass 2000
-         show why",
-        "t: it can never start on the only agent: cannot enforce the time limits of a pool",
     );
 }
 
@@ -184,7 +171,7 @@ fn a_binding_fixes_the_bound_of_the_grace_period() {
             &format!(
                 "pool a {pool}
                  pool a.b
-                 agent n1 cpus=1 can=PoolRunTime
+                 agent n1 cpus=1
                  framework f pool=a.b
                  task t framework=f cpus=1 grace={own}
                  pass 1
@@ -220,7 +207,7 @@ fn a_task_that_was_deleted_with_a_long_grace_period_is_still_preempted() {
 const EXTENSIBLE: &str = "
     pool a ageing=10s
     pool b
-    agent n1 cpus=4 can=PoolRunTime,RunTimeExtension
+    agent n1 cpus=4
     framework f pool=a
     task t framework=f cpus=2 max=2m
     pass 1
@@ -231,7 +218,6 @@ fn a_run_is_extended_unless_something_conflicts() {
     for (other, limit) in [
         ("", "10m"),
         ("pool a max=10m", "10m"),
-        ("agent n1 cpus=4 can=PoolRunTime", "2m"),
         ("task large framework=f cpus=4", "2m"),
         ("reservation r pool=b cpus=4 starts=1300", "2m"),
         ("reservation r pool=b cpus=2 starts=1300", "10m"),

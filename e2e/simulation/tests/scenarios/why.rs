@@ -182,7 +182,7 @@ fn a_gang_that_does_not_fit_names_the_agents_that_it_cannot_use() {
 fn a_volume_that_waits_for_disk_is_not_hopeless() {
     check(
         "pool p
-         agent n1 cpus=4 disk=10Gi can=Mounts,PersistentVolumes
+         agent n1 cpus=4 disk=10Gi can=Mounts
          framework f pool=p
          task filler framework=f disk=8Gi
          pass 1000

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use manifests::csi::SELECTED_NODE_ANNOTATION;
-use manifests::kinds::{Ability, AbilitySet, Agent, GROUP, Task, VolumeObject, VolumePhase};
+use manifests::kinds::{Agent, GROUP, Task, VolumeObject, VolumePhase};
 use manifests::lifecycle::TaskState;
 use manifests::storage::import::{IMPORT_AGENT_ANNOTATION, IMPORTED, SUPERSEDED_UID};
 use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER};
@@ -46,8 +46,11 @@ pub fn prepare(
     };
     remove_annotation(&mut claim.metadata, IMPORT_AGENT_ANNOTATION);
     if let Some(agent) = agent {
-        check_agent(staged, agent)
-            .map_err(|problem| StatusError::bad_request(format!("claim \"{name}\" {problem}")))?;
+        if staged.peek::<Agent>(&agent_key(agent)).is_none() {
+            return Err(StatusError::bad_request(format!(
+                "claim \"{name}\" cannot await its import on agent {agent}, which does not exist"
+            )));
+        }
         let annotations = claim.annotations_mut();
         annotations.insert(IMPORT_AGENT_ANNOTATION.to_owned(), agent.to_owned());
     }
@@ -73,19 +76,6 @@ pub(super) fn sync(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
         put(staged, &volume_key(&data.name_any()), &data);
     }
     (claim.annotations().len() != before).then(|| put(staged, key, &claim))
-}
-
-/// Checks that an agent makes tasks wait for an import. The error completes "the claim ...".
-pub(super) fn check_agent(staged: &StagedTxn, name: &str) -> Result<(), String> {
-    let refusal = |problem| format!("cannot await its import on agent {name}, which {problem}");
-    let agent = staged.peek::<Agent>(&agent_key(name));
-    let agent = agent.ok_or_else(|| refusal("does not exist"))?;
-    let abilities = agent.status.and_then(|status| status.abilities);
-    if AbilitySet::from_reported(abilities.as_deref()).contains(Ability::AwaitImport) {
-        Ok(())
-    } else {
-        Err(refusal("needs an upgrade for that"))
-    }
 }
 
 /// Returns the name that the Volume with this uid gets when its claim is imported elsewhere.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use controllers::event::Event;
 use controllers::model::ObjectKey;
 use controllers::time::UnixMillis;
-use manifests::lifecycle::{EVICTED, SPEC_CHANGED};
+use manifests::lifecycle::SPEC_CHANGED;
 use serde_json::{Value, json};
 
 use crate::allocator::ControllerSimulation;
@@ -139,7 +139,7 @@ impl PromiseCluster {
     ) -> PromiseResult {
         self.log(&format!("agent {name} {size:?} {spec}"));
         self.agents.insert(name.to_owned(), size);
-        let status = json!({ "phase": "Ready", "allocatable": resource_list(size), "abilities": ["Pods", "Images", "Mounts", "Seccomp", "PoolRunTime", "RunTimeExtension"] });
+        let status = json!({ "phase": "Ready", "allocatable": resource_list(size), "abilities": ["Images", "Mounts", "Seccomp"] });
         self.put(
             "Agent",
             json!({ "metadata": { "name": name }, "spec": spec, "status": status }),
@@ -367,7 +367,7 @@ impl PromiseCluster {
             self.ends.remove(key);
             return Some(json!({ "state": "Killed", "reason": SPEC_CHANGED }));
         }
-        let is_evicted = status["state"] == "Running" && status["process"]["digest"] == EVICTED;
+        let is_evicted = status["state"] == "Running" && status["eviction"].is_object();
         if is_evicted && end.is_none_or(|(_, is_stopping)| !is_stopping) {
             self.log(&format!(
                 "{} is evicted: {}",

@@ -15,7 +15,7 @@ use super::ObstacleRow;
 use LaunchWay::{Binding, Builtin, Choice, Mesos, NewTask, NodeName, PendingTask};
 
 const AGENT: &str = "cpus=4 mem=4Gi disk=9Gi ports=30000-30003 rack=r1 \
-                     can=Images,Mounts,NamespaceUser,Pods,PersistentVolumes";
+                     can=Images,Mounts,NamespaceUser";
 
 const CLUSTER: &str = "pool p\npool q\nframework sibling pool=p\nframework other pool=q\nn1";
 
