@@ -41,8 +41,7 @@ pub(crate) enum LeaderRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         routing_revision: Option<u64>,
         /// The `serial` it sent. If that is a copy's, the response is a [`HolderActivity`].
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        serial: Option<HeartbeatSerial>,
+        serial: HeartbeatSerial,
     },
     /// Requests the [`HolderActivity`] of an agent, for another process with its identity.
     #[serde(rename_all = "camelCase")]
@@ -80,7 +79,7 @@ pub struct Heartbeats {
 struct LastHeartbeat {
     at_ms: u64,
     boot_id: String,
-    serial: Option<HeartbeatSerial>,
+    serial: HeartbeatSerial,
     /// The number of heartbeats with this `boot_id`, without retries.
     count: u64,
 }
@@ -107,13 +106,13 @@ impl Heartbeats {
         &mut self,
         agent: &str,
         boot_id: &str,
-        serial: Option<HeartbeatSerial>,
+        serial: HeartbeatSerial,
         now_ms: u64,
     ) -> bool {
         let last = self.last_of(agent, boot_id);
-        let is_retry = match last.and_then(|last| last.serial).zip(serial) {
-            Some((before, now)) if before == now => true,
-            Some((before, now)) if before.number >= now.number => return false,
+        let is_retry = match last.map(|last| last.serial) {
+            Some(before) if before == serial => true,
+            Some(before) if before.number >= serial.number => return false,
             Some(_) | None => false,
         };
         let heartbeat = LastHeartbeat {
@@ -214,8 +213,8 @@ mod tests {
     fn a_new_epoch_clears_the_table() {
         let mut table = Heartbeats::default();
         table.reset_if_stale(3, 100);
-        table.record("a1", "b1", None, 150);
-        table.record("a1", "b2", None, 170);
+        table.record("a1", "b1", HeartbeatSerial::default(), 150);
+        table.record("a1", "b2", HeartbeatSerial::default(), 170);
         table.reset_if_stale(3, 180);
         let ages = table.ages(200);
         assert_eq!((ages.epoch, ages.leading_ms), (3, 100));
@@ -233,18 +232,16 @@ mod tests {
     #[test]
     fn of_two_copies_of_a_process_only_one_is_recorded() {
         let mut table = Heartbeats::default();
-        for (what, boot_id, serial, is_recorded, heartbeats) in [
-            ("the first", "b1", Some((5, 50)), true, 1),
-            ("a retry", "b1", Some((5, 50)), true, 1),
-            ("the next", "b1", Some((6, 60)), true, 2),
-            ("a copy", "b1", Some((6, 61)), false, 2),
-            ("a late one", "b1", Some((5, 50)), false, 2),
-            ("after some to another leader", "b1", Some((9, 90)), true, 3),
-            ("through a server of 0.2.0", "b1", None, true, 4),
-            ("its retry", "b1", Some((9, 90)), true, 5),
-            ("the next process", "b2", Some((0, 1)), true, 1),
+        for (what, boot_id, (number, nonce), is_recorded, heartbeats) in [
+            ("the first", "b1", (5, 50), true, 1),
+            ("a retry", "b1", (5, 50), true, 1),
+            ("the next", "b1", (6, 60), true, 2),
+            ("a copy", "b1", (6, 61), false, 2),
+            ("a late one", "b1", (5, 50), false, 2),
+            ("after some to another leader", "b1", (9, 90), true, 3),
+            ("the next process", "b2", (0, 1), true, 1),
         ] {
-            let serial = serial.map(|(number, nonce)| HeartbeatSerial { number, nonce });
+            let serial = HeartbeatSerial { number, nonce };
             assert_eq!(
                 table.record("a1", boot_id, serial, 9),
                 is_recorded,
@@ -259,7 +256,7 @@ mod tests {
     fn silence_counts_only_while_this_server_leads() {
         let mut table = Heartbeats::default();
         table.reset_if_stale(3, 1_000);
-        table.record("a1", "b1", None, 2_000);
+        table.record("a1", "b1", HeartbeatSerial::default(), 2_000);
         table.record_duplicate("a1", 2_000);
         assert_eq!(table.activity("a1", "b1", 2_500).silent_ms, 500);
         assert_eq!(table.activity("a1", "b0", 2_500).silent_ms, 1_500);
@@ -274,7 +271,7 @@ mod tests {
     fn the_slowest_live_agent_sets_the_routing_revision() {
         let mut table = Heartbeats::default();
         let mut report = |agent, revision, now_ms| {
-            table.record(agent, "b", None, now_ms);
+            table.record(agent, "b", HeartbeatSerial::default(), now_ms);
             table.record_routing(agent, revision, now_ms).revision
         };
         assert_eq!(report("a1", 9, 100), 0, "a new leader");
@@ -289,7 +286,7 @@ mod tests {
         for (pause_ms, known, leading_ms) in [(GAP_MS_MAX, 1, GAP_MS_MAX), (GAP_MS_MAX + 1, 0, 0)] {
             let mut table = Heartbeats::default();
             table.reset_if_stale(3, 100);
-            table.record("a1", "b1", None, 100);
+            table.record("a1", "b1", HeartbeatSerial::default(), 100);
             table.reset_if_stale(3, 100 + pause_ms);
             let ages = table.ages(100 + pause_ms);
             assert_eq!((ages.items.len(), ages.leading_ms), (known, leading_ms));

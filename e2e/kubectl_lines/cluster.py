@@ -161,7 +161,8 @@ class Cluster:
                 self.request("POST", collection(key.kind, key.namespace), wanted)
         if POD_NODE in stale:
             self.request("PATCH", f"{STOA_API}/agents/{POD_NODE.name}/status", {"status": AGENT_STATUS})
-            self.request("POST", f"{STOA_API}/agents/{POD_NODE.name}/heartbeat", {"bootId": AGENT_STATUS["bootId"]})
+            heartbeat = {"bootId": AGENT_STATUS["bootId"], "serial": {"number": 0, "nonce": 0}, "clockS": int(time.time())}
+            self.request("POST", f"{STOA_API}/agents/{POD_NODE.name}/heartbeat", heartbeat)
         if POD in stale:
             wait("the Pod's binding", lambda: "agent" in self.request("GET", f"{STOA_API}/namespaces/main/tasks/{POD.name}")["spec"])
         self.read({key.kind for key in stale})

@@ -16,7 +16,7 @@ const REJECTED_MAX: u64 = 50;
 pub struct ServerLoadList {
     /// The servers that have responded.
     pub items: Vec<ServerLoad>,
-    /// The names of the other servers. Release 0.3.0 does not report its load.
+    /// The names of the servers that have not.
     pub missing: Vec<String>,
 }
 

@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The entry of a ResourceQuota that limits the size of all objects in its namespace. It has the form
-/// of an object count, so that older servers accept it.
+/// The entry of a ResourceQuota that limits the size of all objects in its namespace.
 pub const QUOTA_ENTRY: &str = "count/stored-bytes.stoa.dev";
 
 /// Set on a ResourceQuota, by the leader, while its [`QUOTA_ENTRY`] would refuse a new task even after

@@ -14,8 +14,8 @@ pub const BATCH_VALUES_MAX: usize = 2 * VALUES_MAX;
 /// with a few labels, arguments and variables has about 60.
 pub const TRANSACTION_VALUES_MAX: usize = 1_000_000;
 
-/// Maximum values in a call of a Mesos scheduler, which does not split its calls. Release 0.3.0 took
-/// 524,288 and counted a map as one. In a list of task ids, two of three values are maps.
+/// Maximum values in a call of a Mesos scheduler, which does not split its calls. It is
+/// enough to reconcile 170,000 tasks, whose ids are two maps and a string each.
 pub const SCHEDULER_CALL_VALUES_MAX: usize = 2_000_000;
 
 /// What a map counts, without its entries. It allocates space for eleven of them.

@@ -80,6 +80,9 @@ pub struct JoinRequest {
     /// Server only: `host:port` of the peer listener.
     #[serde(default)]
     pub peer_address: String,
+    /// Server only: the highest data version that it supports, if above the baseline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_version: Option<crate::data_version::DataVersion>,
 }
 
 /// The response to a [`JoinRequest`].
@@ -131,17 +134,14 @@ pub struct Heartbeat {
     /// missing if the agent does not serve Services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing_revision: Option<u64>,
-    /// With it, the heartbeat counts only if its sender holds the Agent's identity. Agents of
-    /// release 0.2.0 leave it out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub serial: Option<HeartbeatSerial>,
+    /// The heartbeat counts only if this shows that its sender is no copy of the process.
+    pub serial: HeartbeatSerial,
     /// The sender's address, if it knows that another host holds the identity. Such a heartbeat
     /// only sets the condition `DuplicateHost`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duplicate_address: Option<String>,
-    /// The sender's wall clock in Unix seconds. Agents of release 0.4.0 leave it out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub clock_s: Option<i64>,
+    /// The sender's wall clock in Unix seconds.
+    pub clock_s: i64,
 }
 
 /// Distinguishes a process from its copy in a VM that was cloned with its memory.
@@ -190,7 +190,7 @@ pub struct HeartbeatAck {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[serde(rename = "authority")]
     pub ca_set_id: String,
-    /// The response to a `routingRevision`. Older servers leave it out.
+    /// The response to a `routingRevision`, if the heartbeat had one and counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing: Option<RoutingProgress>,
     /// Present if the heartbeat did not count, because another process holds the identity.
@@ -215,9 +215,9 @@ pub struct AgentInventory {
     /// At most [`INVENTORY_RUNS_MAX`] runs: the latest run of each task.
     #[serde(default)]
     pub runs: Vec<KnownRun>,
-    /// The volumes, which count towards that limit and precede all runs. Agents up to 0.2.0 leave this unset.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volumes: Option<Vec<crate::restore::KnownVolume>>,
+    /// The volumes, which count towards that limit and precede all runs.
+    #[serde(default)]
+    pub volumes: Vec<crate::restore::KnownVolume>,
     /// True for the last batch. The agent sends it once the cluster has the statuses of its runs.
     #[serde(default)]
     pub is_last: bool,
@@ -418,7 +418,8 @@ impl CpuAverage {
 pub struct ResourceUsageSample {
     /// Cumulative CPU time in microseconds.
     pub cpu_us: u64,
-    /// The average CPU usage over the last 15 to 30 seconds. Release 0.1.0 does not report it.
+    /// The average CPU usage over the last 15 to 30 seconds. An agent's first measurement has none for
+    /// its host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub average: Option<CpuAverage>,
     /// Memory in use, excluding reclaimable page cache.

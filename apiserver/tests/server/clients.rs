@@ -6,7 +6,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use manifests::kinds::{Agent, Framework, Task};
 use serde_json::{Value, json};
 
-use crate::rig::{TIMEOUT, TestApiServer, framework, raw, task, wait_until};
+use crate::rig::{TIMEOUT, TestApiServer, framework, heartbeat_body, raw, task, wait_until};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -184,7 +184,7 @@ async fn agents_access_only_their_own_objects() {
         };
         let body = match body.strip_prefix("agent-") {
             Some(name) => json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name}, "spec": {}}).to_string(),
-            None if body == "beat" => json!({"bootId": "b1"}).to_string(),
+            None if body == "beat" => heartbeat_body(),
             None => String::new(),
         };
         let path = path.replace("GROUP", "/apis/stoa.dev/v1");

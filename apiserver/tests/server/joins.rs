@@ -5,7 +5,7 @@ use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{TestApiServer, heartbeat_body, raw};
 
 const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -151,7 +151,7 @@ async fn a_heartbeat_reports_that_the_agent_object_was_deleted() {
     let object = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "a1"}, "spec": {}});
     let (agents, heartbeat) = ("/apis/stoa.dev/v1/agents", format!("{AGENT}/heartbeat"));
     for _ in 0..2 {
-        let beat = json!({"bootId": "b1"}).to_string();
+        let beat = heartbeat_body();
         let (code, response) = raw(&agent, "POST", &heartbeat, &[JSON], beat.clone()).await;
         assert_eq!(code, 404, "{response}");
         let (code, response) = raw(&agent, "POST", agents, &[JSON], object.to_string()).await;

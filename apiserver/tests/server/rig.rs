@@ -168,6 +168,10 @@ pub(crate) fn framework() -> Value {
     })
 }
 
+pub(crate) fn heartbeat_body() -> String {
+    json!({"bootId": "b1", "serial": {"number": 0, "nonce": 0}, "clockS": now_s()}).to_string()
+}
+
 pub(crate) fn task(name: &str) -> Value {
     json!({
         "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": name, "labels": {"app": "demo"}},

@@ -4,7 +4,7 @@
 use apiserver::{Heartbeats, LeaderContact};
 use controllers::core::CoreSettings;
 use manifests::kinds::recovery::RECOVERY_STATE_NAME;
-use manifests::wire::HeartbeatAges;
+use manifests::wire::{HeartbeatAges, HeartbeatSerial};
 
 use crate::host::SimulatedHost;
 use crate::leader::LeaderControllers;
@@ -186,7 +186,8 @@ impl SimulatedReplicas {
             let sent_ms = now_ms - (now_ms - host.next_heartbeat_ms) % HEARTBEAT_INTERVAL_MS;
             host.next_heartbeat_ms = sent_ms + HEARTBEAT_INTERVAL_MS;
             if sent_ms >= host.connected_from_ms().max(self.leading_since_ms) {
-                self.heartbeats.record(&host.name, "boot", None, sent_ms);
+                self.heartbeats
+                    .record(&host.name, "boot", HeartbeatSerial::default(), sent_ms);
             }
         }
         if self.next_tick_ms <= now_ms {

@@ -21,7 +21,7 @@
 //! | all work runs or finishes, and every process and volume has its object | within 400 s, except for a Pod whose data the user had deleted |
 //!
 //! Clocks agree in this campaign, and no volume is a CSI driver's. `cargo test` runs 4 seeds, and
-//! shows that the checks fail with the inventories of release 0.2.0.
+//! shows that the checks fail if inventories lack their volumes and Pods.
 //!
 //! One rare failure is known. A Job of the snapshot, which its `CronJob` has since replaced,
 //! retries the Pod that was stopped for the replacement. The cluster cannot distinguish this from

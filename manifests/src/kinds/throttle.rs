@@ -1,6 +1,4 @@
 //! `Throttle`: a limit on the request rate of one user.
-//!
-//! It is not a field of Revocation, because an older server would ignore that field and revoke the user.
 
 use kube::CustomResource;
 use schemars::JsonSchema;

@@ -23,8 +23,7 @@ pub struct ArchivedImage {
 pub struct ArchivedImageList {
     /// The images.
     pub items: Vec<ArchivedImage>,
-    /// In a response, the cluster id, in decimal. A restore creates a new one. Older servers leave
-    /// it out.
+    /// In a response, the cluster id, in decimal. A restore creates a new one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cluster: String,
 }

@@ -14,7 +14,6 @@ use manifests::codec;
 use manifests::wire::{Heartbeat, HeartbeatSerial};
 use runtime::edge::files::write_marker;
 use runtime::edge::kernel::clock;
-use runtime::edge::process::downtime;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
@@ -50,7 +49,6 @@ pub(crate) struct AgentInstance {
     root: PathBuf,
     /// A hash of the kernel's boot ID and the data directory's inode. A `bootId` ends with it.
     location: String,
-    has_rebooted: bool,
     state: Mutex<AgentInstanceState>,
     role: watch::Sender<InstanceRole>,
 }
@@ -85,7 +83,6 @@ impl AgentInstance {
         let record = fs::read(root.join(RECORD_FILE)).unwrap_or_default();
         Ok(Self {
             root: root.to_owned(),
-            has_rebooted: downtime::has_rebooted(root)?,
             state: Mutex::new(AgentInstanceState {
                 boot_id: new_boot_id(&location),
                 serial: HeartbeatSerial::default(),
@@ -106,8 +103,8 @@ impl AgentInstance {
         let state = self.state();
         Heartbeat {
             boot_id: state.boot_id.clone(),
-            serial: Some(state.serial),
-            clock_s: Some(clock::now_us() / 1_000_000),
+            serial: state.serial,
+            clock_s: clock::now_us() / 1_000_000,
             ..Heartbeat::default()
         }
     }
@@ -125,13 +122,11 @@ impl AgentInstance {
         let InstanceRecord {
             boot_id, replaced, ..
         } = &state.record;
-        // An agent of release 0.2.0 has no location, and writes no record.
-        let location = location_of(holder);
-        let is_here = location.map_or(!self.has_rebooted, |it| it == self.location);
+        let is_here = location_of(holder) == Some(&self.location);
         let is_recorded = boot_id.iter().chain(replaced).any(|it| it == holder);
         if is_here && !state.is_displaced {
             HolderOrigin::Predecessor
-        } else if is_here || is_recorded || location.is_none() || boot_id.is_none() {
+        } else if is_here || is_recorded || boot_id.is_none() {
             HolderOrigin::Unknown
         } else {
             HolderOrigin::Foreign
@@ -288,15 +283,11 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_and_an_older_release_prove_no_second_host() {
+    fn a_damaged_record_proves_no_second_host() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(RECORD_FILE), "{\"bootId\0").unwrap();
-        let upgraded = AgentInstance::open(dir.path()).unwrap();
-        assert_eq!(upgraded.origin_of("1-2.ab"), HolderOrigin::Unknown);
-        assert_eq!(upgraded.origin_of("a-uuid"), HolderOrigin::Predecessor);
-        fs::write(dir.path().join("boot"), "another").unwrap();
-        let rebooted = AgentInstance::open(dir.path()).unwrap();
-        assert_eq!(rebooted.origin_of("a-uuid"), HolderOrigin::Unknown);
+        let instance = AgentInstance::open(dir.path()).unwrap();
+        assert_eq!(instance.origin_of("1-2.ab"), HolderOrigin::Unknown);
     }
 
     #[tokio::test]

@@ -126,14 +126,14 @@ impl InventoryUploader {
     }
 
     /// Uploads all runs to the cluster whose identity is `cluster`, unless that cluster already has
-    /// them. Does nothing for servers of Stoa release 59ace76, which send no identity.
+    /// them.
     ///
     /// # Errors
     /// 404 if the cluster does not know the agent, or any request error. The next call repeats the
     /// whole upload.
     pub(crate) async fn upload(&self, client: &kube::Client, cluster: &str) -> kube::Result<()> {
         let mut log_throttle = self.upload_lock.lock().await;
-        if cluster.is_empty() || self.synced.borrow().as_str() == cluster {
+        if self.synced.borrow().as_str() == cluster {
             return Ok(());
         }
         let result = self.upload_all(client, cluster).await;
@@ -173,7 +173,7 @@ impl InventoryUploader {
         // One at a time, because a Volume's annotations can be large.
         for volume in &volumes {
             let mut batch = empty_batch(cluster);
-            batch.volumes = Some(vec![volume.clone()]);
+            batch.volumes = vec![volume.clone()];
             self.send(client, &batch).await?;
         }
         let mut parts: VecDeque<&[KnownRun]> = runs.chunks(INVENTORY_RUNS_MAX).collect();
@@ -286,7 +286,6 @@ impl InventoryUploader {
 fn empty_batch(cluster: &str) -> AgentInventory {
     AgentInventory {
         cluster: cluster.to_owned(),
-        volumes: Some(Vec::new()),
         ..AgentInventory::default()
     }
 }

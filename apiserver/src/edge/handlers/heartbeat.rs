@@ -51,12 +51,10 @@ impl StoredIdentity {
             .filter(|it| it.boot_id.is_some() || it.provisioning.is_none())
     }
 
-    /// Returns the process that holds the identity in place of the sender. An agent of release
-    /// 0.2.0 could not react to a refusal, so it gets none.
+    /// Returns the process that holds the identity in place of the sender.
     fn other_holder(&self, heartbeat: &Heartbeat) -> Option<&String> {
-        let is_other =
-            |holder: &&String| heartbeat.serial.is_some() && **holder != heartbeat.boot_id;
-        self.boot_id.as_ref().filter(is_other)
+        let holder = self.boot_id.as_ref();
+        holder.filter(|holder| **holder != heartbeat.boot_id)
     }
 
     fn has(&self, kind: &str) -> bool {
@@ -121,24 +119,18 @@ async fn send_to_leader(
     heartbeat: &Heartbeat,
     holder: Option<&String>,
 ) -> Result<Bytes, StatusError> {
-    if let Some(holder) = holder {
-        let is_duplicate = heartbeat.duplicate_address.is_some();
-        let request = LeaderRequest::Holder {
+    let request = match holder {
+        Some(holder) => LeaderRequest::Holder {
             agent: agent.to_owned(),
             boot_id: holder.clone(),
-            is_duplicate,
-        };
-        let response = call_leader(context, &request).await?;
-        // A leader of release 0.2.0 does not know this request, and counts every heartbeat.
-        if is_duplicate || !response.is_empty() {
-            return Ok(response);
-        }
-    }
-    let request = LeaderRequest::Beat {
-        agent: agent.to_owned(),
-        boot_id: heartbeat.boot_id.clone(),
-        routing_revision: heartbeat.routing_revision,
-        serial: heartbeat.serial,
+            is_duplicate: heartbeat.duplicate_address.is_some(),
+        },
+        None => LeaderRequest::Beat {
+            agent: agent.to_owned(),
+            boot_id: heartbeat.boot_id.clone(),
+            routing_revision: heartbeat.routing_revision,
+            serial: heartbeat.serial,
+        },
     };
     call_leader(context, &request).await
 }
@@ -160,9 +152,7 @@ async fn update_conditions(
     }
 
     let now_s = ambient::now().as_second();
-    let offset_s = heartbeat
-        .clock_s
-        .map_or(0, |clock_s| clock_s.saturating_sub(now_s));
+    let offset_s = heartbeat.clock_s.saturating_sub(now_s);
     let was_skewed = stored.has(CLOCK_SKEWED);
     // The lower limit for its end keeps the condition from changing with every heartbeat.
     let offset_max_s = if was_skewed {

@@ -34,7 +34,7 @@ pub(crate) async fn handle(
         );
         return Err(StatusError::conflict_text(text));
     }
-    if reported.runs.len() + reported.volumes.iter().flatten().count() > INVENTORY_RUNS_MAX {
+    if reported.runs.len() + reported.volumes.len() > INVENTORY_RUNS_MAX {
         let text =
             format!("an inventory batch may contain at most {INVENTORY_RUNS_MAX} runs and volumes");
         return Err(StatusError::too_large(text));

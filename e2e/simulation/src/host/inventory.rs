@@ -71,7 +71,6 @@ impl SimulatedHost {
         upload.next_ms = network.now_ms + network.delay_ms();
         let empty = || AgentInventory {
             cluster: upload.cluster.clone(),
-            volumes: Some(Vec::new()),
             ..AgentInventory::default()
         };
         let (stage, request) = match &mut upload.stage {
@@ -83,7 +82,7 @@ impl SimulatedHost {
                     .volumes
                     .iter()
                     .map(|(uid, record)| AgentInventory {
-                        volumes: Some(Vec::from_iter(record.clone().into_known(uid))),
+                        volumes: vec![record.clone().into_known(uid)],
                         ..empty()
                     });
                 let runs = AgentInventory {

@@ -36,8 +36,8 @@ fn restores_keep_their_promises() {
 
 #[test]
 fn inventories_without_volumes_and_pods_break_them() {
-    let of_release_0_2 = |batch: &mut AgentInventory| {
-        batch.volumes = None;
+    let omit_both = |batch: &mut AgentInventory| {
+        batch.volumes.clear();
         batch.runs.iter_mut().for_each(|run| run.pod = None);
     };
     for (seed, expected) in [
@@ -46,14 +46,14 @@ fn inventories_without_volumes_and_pods_break_them() {
         (20, "has its data"),
         (71, "repeats the run"),
     ] {
-        assert_found(seed, expected, |run| run_with(run, of_release_0_2));
+        assert_found(seed, expected, |run| run_with(run, omit_both));
     }
 }
 
 #[test]
 fn data_in_another_namespace_is_found() {
     let move_claims = |batch: &mut AgentInventory| {
-        for volume in batch.volumes.iter_mut().flatten() {
+        for volume in &mut batch.volumes {
             for (_, record) in volume.object.metadata.annotations.iter_mut().flatten() {
                 *record = record.replace("other", "default");
             }
