@@ -81,7 +81,8 @@ impl HolderWatch {
         now_ms.saturating_sub(self.quiet_since_ms) >= self.silence_ms
     }
 
-    /// Takes one observation. Servers of release 0.2.0 report no `activity`.
+    /// Takes one observation. There is no `activity` if the Agent has lost its holder since it was read,
+    /// as when it was created again.
     pub(crate) fn observe(
         &mut self,
         holder: IdentityHolder,
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_and_an_older_server_cause_no_wait() {
+    fn a_restart_and_an_agent_without_a_holder_cause_no_wait() {
         let origin = Predecessor;
         assert!(IdentityHolder { origin, ..HERE }.has_exited());
         let cloned_with_memory = IdentityHolder {

@@ -153,7 +153,7 @@ mod tests {
             ("on all after this agent", None, None, "1", a, true),
             ("restored", b, b, "2", a, false),
             ("restored without it", b, b, "2", None, false),
-            ("an older server", a, a, "", None, false),
+            ("no server has responded", a, a, "", None, false),
         ] {
             let origin = listing("1", before).origin("app", own.map(str::to_owned));
             let found = listing(cluster, now).outdates("app", &origin);

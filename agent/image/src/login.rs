@@ -20,7 +20,7 @@ use super::name::RegistryReference;
 pub struct PullSecret {
     /// The name of the Secret or file.
     pub name: String,
-    /// The uid of the Secret. Empty for a file, and with servers of release 0.2.0.
+    /// The uid of the Secret. Empty for a file.
     pub uid: String,
     /// Its credentials, or why it has none.
     pub content: PullSecretContent,

@@ -61,7 +61,7 @@ pub(crate) enum ServiceTarget {
     ClusterIp(Ipv4Addr),
     Headless,
     ExternalName(String),
-    /// A Service of an earlier release that is waiting for its address.
+    /// Its `clusterIP` is no IPv4 address.
     Unallocated,
 }
 

@@ -46,7 +46,7 @@ const DNS_OFFSET: u32 = 10;
 enum ServiceMode {
     /// The agent has not listed the Services yet.
     Starting,
-    /// The servers are of a release without Services.
+    /// The host is borrowed, or the cluster has no IPv4 range of cluster IPs.
     #[default]
     Unavailable,
     Proxy,

@@ -20,8 +20,6 @@ use super::run::RunState;
 /// throughput.
 pub(super) const STARTING_AFTER_MS: u64 = 200;
 
-const PEAK_MEMORY_FIELD: &str = "peakMemoryBytes";
-
 /// A status detail of a run that does not change its state.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RunNote {
@@ -268,7 +266,7 @@ impl ObservedStatus {
             (patch["healthy"], patch["healthFailures"]) = (json!(count == 0), json!(count));
         }
         if let Some(bytes) = self.peak_memory_bytes {
-            patch[PEAK_MEMORY_FIELD] = json!(bytes);
+            patch["peakMemoryBytes"] = json!(bytes);
         }
         if let Some(result) = self.checks.result {
             patch["checkResult"] = json!(result);
@@ -296,10 +294,8 @@ impl ObservedStatus {
     pub(super) fn is_reflected_in(&self, status: &TaskStatus, agent: &str) -> bool {
         let patch = self.patch(agent, &status.conditions);
         let stored = serde_json::to_value(status).unwrap_or_default();
-        // A server of release 0.3.0 drops the peak.
-        let is_stored = |(field, value): (&String, &Value)| {
-            field == PEAK_MEMORY_FIELD || stored.get(field).unwrap_or(&Value::Null) == value
-        };
+        let is_stored =
+            |(field, value): (&String, &Value)| stored.get(field).unwrap_or(&Value::Null) == value;
         patch
             .as_object()
             .is_some_and(|patch| patch.iter().all(is_stored))

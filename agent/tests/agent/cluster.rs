@@ -382,6 +382,10 @@ fn router(cluster: Arc<FakeCluster>) -> Router {
             "/api/v1/namespaces/default/events/{name}",
             patch(record_event),
         )
+        .route(
+            "/apis/networking.k8s.io/v1/servicecidrs/kubernetes",
+            get(empty_range),
+        )
         .route("/apis/stoa.dev/v1/join", post(join))
         .route("/apis/stoa.dev/v1/tasks", get(tasks))
         .route("/apis/stoa.dev/v1/transactions", post(transaction))
@@ -567,6 +571,15 @@ async fn record_event(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> R
     let event: Value = serde_json::from_slice(&body).unwrap();
     cluster.store.lock().unwrap().events.push(event.clone());
     axum::Json(event).into_response()
+}
+
+/// Without cluster IPs, the agent routes no Services.
+async fn empty_range() -> Response {
+    let range = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+        "metadata": {"name": "kubernetes"}, "spec": {"cidrs": []},
+    });
+    axum::Json(range).into_response()
 }
 
 async fn create_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {

@@ -53,18 +53,12 @@ impl ExecutorEnvironment {
             }),
             None => Ok(default),
         };
-        // Older agents pass only their libprocess address, `slave(1)@host:port`.
-        let address = variable("MESOS_SLAVE_PID");
-        let address = address.and_then(|pid| Some(pid.split_once('@')?.1.to_owned()));
         let checkpoint = variable("MESOS_CHECKPOINT");
         let is_checkpointing = checkpoint.is_some_and(|value| value != "0" && value != "false");
         let grace_ms = time("MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD", 5_000)?;
         let recovery_ms = time("MESOS_RECOVERY_TIMEOUT", 15 * 60_000)?;
         Ok(Self {
-            agent: match variable("MESOS_AGENT_ENDPOINT").or(address) {
-                Some(agent) => agent,
-                None => required("MESOS_AGENT_ENDPOINT")?,
-            },
+            agent: required("MESOS_AGENT_ENDPOINT")?,
             token: variable("MESOS_EXECUTOR_AUTHENTICATION_TOKEN"),
             framework_id: required("MESOS_FRAMEWORK_ID")?,
             executor_id: required("MESOS_EXECUTOR_ID")?,

@@ -23,8 +23,8 @@ use super::rules::{IngressPathRule, IngressRecord, IngressTarget, PathKind};
 #[derive(Debug, Default)]
 pub(crate) struct IngressTable {
     pub(super) ingresses: Reflector<Arc<IngressRecord>>,
-    /// The Ingresses that name each host and do not wait for it, oldest first. Servers of release
-    /// 0.1.0 mark none, and then the first one decides the namespace.
+    /// The Ingresses that name each host and do not wait for it, oldest first. The watch shows the
+    /// changes of one transaction singly, so several namespaces can have one. The first then decides.
     claims: BTreeMap<String, BTreeSet<(i64, WatchedKey)>>,
     pub(super) hosts: BTreeMap<String, VirtualHost>,
     /// The objects that `ingresses` are made of, for the copy on disk.

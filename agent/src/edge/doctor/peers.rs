@@ -119,7 +119,11 @@ async fn fault(peer: PodBlockSpec, mtu: u32, is_direct: bool) -> Option<HostFind
     }
     let Some(state) = peer.state else {
         let message = format!("{name} does not take part in probes of the Pod network");
-        return Some(Skipped.finding(TOPIC, message, "upgrade the servers and that agent"));
+        return Some(Skipped.finding(
+            TOPIC,
+            message,
+            "probes need root, Linux 5.14 or later, and no --task-subnet",
+        ));
     };
     match probe_from_host(peer.cidr.parse().ok()?, mtu).await {
         Ok(PeerProbeResult::Passed | PeerProbeResult::Inconclusive) => None,

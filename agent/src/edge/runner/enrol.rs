@@ -178,7 +178,7 @@ impl Enrolment {
     }
 
     /// Renews the certificate, authenticating with the current one. If that fails, uses the join
-    /// token, because servers of Stoa releases before bc575d0 require the token.
+    /// token, because the certificate may have expired while no server was reachable.
     async fn renew(
         &self,
         client: &kube::Client,
@@ -245,7 +245,7 @@ impl Enrolment {
             name: self.name.clone(),
             csr: csr.map_err(|source| self.identity_error(source))?,
             address: self.address.clone(),
-            peer_address: String::new(),
+            ..JoinRequest::default()
         })
     }
 

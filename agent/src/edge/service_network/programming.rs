@@ -185,14 +185,8 @@ impl ServiceNetwork {
                         None => true,
                     }
                 }
-                Err(kube::Error::Api(status)) if matches!(status.code, 403..=405) => {
-                    // Only a server that knows the kind names the missing object.
-                    let is_named = status
-                        .details
-                        .as_ref()
-                        .is_some_and(|it| !it.name.is_empty());
-                    let since = missing_since.get_or_insert_with(Instant::now);
-                    status.code != 404 || !is_named || since.elapsed() > RANGE_TIMEOUT
+                Err(kube::Error::Api(status)) if status.code == 404 => {
+                    missing_since.get_or_insert_with(Instant::now).elapsed() > RANGE_TIMEOUT
                 }
                 Err(error) => {
                     debug!(error = %error_chain(&error), "cannot read the range of cluster IPs");

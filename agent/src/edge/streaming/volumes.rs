@@ -33,8 +33,6 @@ const WARNINGS_MAX: u64 = 20;
 pub(crate) fn router(volumes: Arc<PersistentVolumes>) -> Router {
     Router::new()
         .route("/v1/volumes/transfer", get(handle))
-        // For a request with `maxPauseMs`, which agents up to 0.3.0 would ignore on the other route.
-        .route("/v1/volumes/bounded-transfer", get(handle))
         .with_state(volumes)
 }
 

@@ -9,18 +9,12 @@ use super::heartbeat::{self, HEARTBEAT_TIMEOUT_MAX};
 use super::register::AgentRegistration;
 use crate::takeover::{HolderWatch, IdentityHolder, TakeoverVerdict};
 
-/// A server of release 0.2.0 counts a duplicate's report as the holder's heartbeat. At this interval,
-/// a dead holder still times out.
-const OLD_SERVER_INTERVAL_MS: u64 = 600_000;
-
 /// The attempts of one process to become the holder.
 #[derive(Debug)]
 pub(super) struct Candidacy {
     heartbeat_ms: u64,
     /// The `bootId` of the last Agent object, if there was any, and its observations.
     watched: Option<(Option<String>, HolderWatch)>,
-    /// When a duplicate may report again.
-    report_at_ms: u64,
 }
 
 impl Candidacy {
@@ -28,7 +22,6 @@ impl Candidacy {
         Self {
             heartbeat_ms,
             watched: None,
-            report_at_ms: 0,
         }
     }
 
@@ -55,7 +48,7 @@ impl Candidacy {
             None => TakeoverVerdict::TakeOver,
             Some(_) if instance.is_duplicate() => {
                 self.watch(holder);
-                self.report_duplicate(client, registration).await?;
+                report_duplicate(client, registration).await?;
                 TakeoverVerdict::Duplicate
             }
             Some((status, holder)) => self.observe(client, registration, status, holder).await?,
@@ -96,28 +89,6 @@ impl Candidacy {
         Ok(verdict)
     }
 
-    /// Makes the servers set the Agent's condition.
-    async fn report_duplicate(
-        &mut self,
-        client: &kube::Client,
-        registration: &AgentRegistration,
-    ) -> kube::Result<()> {
-        if clock::now_ms() < self.report_at_ms {
-            return Ok(());
-        }
-        if registration.address.current().is_none() {
-            registration.address.refresh(None).await;
-        }
-        let report = Heartbeat {
-            duplicate_address: Some(registration.address.host()),
-            ..registration.instance.heartbeat()
-        };
-        if send(client, registration, &report).await?.holder.is_none() {
-            self.report_at_ms = clock::now_ms() + OLD_SERVER_INTERVAL_MS;
-        }
-        Ok(())
-    }
-
     fn watch(&mut self, holder: Option<&str>) -> &mut HolderWatch {
         self.watched
             .take_if(|(known, _)| known.as_deref() != holder);
@@ -127,6 +98,21 @@ impl Candidacy {
         };
         &mut self.watched.get_or_insert_with(start).1
     }
+}
+
+/// Makes the servers set the Agent's condition.
+async fn report_duplicate(
+    client: &kube::Client,
+    registration: &AgentRegistration,
+) -> kube::Result<()> {
+    if registration.address.current().is_none() {
+        registration.address.refresh(None).await;
+    }
+    let report = Heartbeat {
+        duplicate_address: Some(registration.address.host()),
+        ..registration.instance.heartbeat()
+    };
+    send(client, registration, &report).await.map(drop)
 }
 
 async fn send(

@@ -160,7 +160,9 @@ impl HeartbeatLoop {
             }
             Ok(ack) => {
                 instance.on_acknowledged();
-                self.routing.on_ack(ack.routing);
+                if let Some(progress) = ack.routing {
+                    self.routing.on_ack(progress);
+                }
                 self.on_success();
                 self.servers.set_discovered(&ack.servers);
                 self.ca_version.send_if_modified(|known| {

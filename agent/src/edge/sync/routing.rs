@@ -67,13 +67,11 @@ impl RoutingExchange {
         self.state.borrow().sent
     }
 
-    /// Takes the response to a heartbeat. An older server has none, so only this agent counts.
-    pub(super) fn on_ack(&self, progress: Option<RoutingProgress>) {
-        let interval_ms = progress.map_or(0, |progress| progress.interval_ms);
-        *self.interval() = Duration::from_millis(interval_ms);
-        self.state.send_modify(|state| {
-            state.all = progress.map_or(state.sent.unwrap_or(0), |all| all.revision);
-        });
+    /// Takes the response to a heartbeat that had a revision.
+    pub(super) fn on_ack(&self, progress: RoutingProgress) {
+        *self.interval() = Duration::from_millis(progress.interval_ms);
+        self.state
+            .send_modify(|state| state.all = progress.revision);
     }
 
     /// Slows down early heartbeats while no server responds.
@@ -99,11 +97,9 @@ mod tests {
     #[tokio::test]
     async fn a_waiter_causes_heartbeats_until_all_agents_have_its_revision() {
         let exchange = RoutingExchange::default();
-        let progress = |revision| {
-            Some(RoutingProgress {
-                revision,
-                interval_ms: 0,
-            })
+        let progress = |revision| RoutingProgress {
+            revision,
+            interval_ms: 0,
         };
         exchange.set_own(7);
         exchange.early_heartbeat().await;
@@ -115,9 +111,5 @@ mod tests {
         exchange.on_ack(progress(7));
         waiting.await;
         assert_eq!(exchange.state.borrow().waiters, 0);
-        exchange.set_own(8);
-        exchange.take_own();
-        exchange.on_ack(None);
-        exchange.wait_for_all(8).await;
     }
 }

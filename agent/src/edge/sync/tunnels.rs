@@ -43,7 +43,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// for longer than this.
 const BACKOFF_MAX_MS: u64 = 5_000;
 
-/// Retry delay after a permanent (4xx) rejection. The server's release may not support tunnels.
+/// Retry delay after a permanent (4xx) rejection.
 const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Interval and number of TCP keepalive probes. The probes also keep NAT mappings alive. A tunnel

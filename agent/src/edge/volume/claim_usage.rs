@@ -213,7 +213,7 @@ impl ClaimMonitor {
             .ok()
     }
 
-    /// Returns whether a server has accepted the report. Those up to 0.3.0 do not.
+    /// Returns whether a server has accepted the report.
     async fn report(&self, message: Option<&str>) -> bool {
         let request = CsiRequest::ClaimUsage {
             namespace: self.claim.namespace.clone(),

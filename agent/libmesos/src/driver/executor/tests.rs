@@ -69,11 +69,6 @@ fn missing_or_invalid_variables_are_named_in_the_error() {
         (read.recovery_timeout_ms, read.grace_ms),
         (900_000, Some(5_000))
     );
-    let pid = [
-        ("MESOS_AGENT_ENDPOINT", ""),
-        ("MESOS_SLAVE_PID", "slave(1)@h:1"),
-    ];
-    assert_eq!(environment(&pid).unwrap().agent, "h:1");
     let read = environment(&[("MESOS_LOCAL", "1"), ("MESOS_CHECKPOINT", "0")]).unwrap();
     assert_eq!((read.recovery_timeout_ms, read.grace_ms), (0, None));
     for (name, value) in [

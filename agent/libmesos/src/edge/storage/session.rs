@@ -195,7 +195,7 @@ fn decode<T: DeserializeOwned>(address: &str, response: &CallResponse) -> Result
              {SECRET_VARIABLE}"
         )),
         404 => Err(format!(
-            "{address} does not store State or Log: it must be a Stoa server of this release"
+            "{address} does not store State or Log: it must be a Stoa server"
         )),
         status => Err(format!("{address}: {status} {text}")),
     }
