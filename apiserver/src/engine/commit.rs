@@ -14,7 +14,7 @@ use super::turns::WriteTurns;
 use super::write::{ReplanReason, WriteJob};
 
 /// From this attempt on, the first guard of a commit with a client's request id always holds. So
-/// a lookup that fails there has found an unused id. Release 0.3.0 made no later attempt.
+/// a lookup that fails there has found an unused id. All servers must agree on the number.
 const FIRST_MARKED_ATTEMPT: u32 = 5;
 
 /// A key that never exists.

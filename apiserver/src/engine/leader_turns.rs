@@ -16,7 +16,7 @@ use super::keyed_locks::FairKeyLocks;
 /// The longest turn, so that a slow webhook or a dead server holds up no other writer for long.
 pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// Distinguishes these requests from the others to the leader. Release 0.3.0 responds to them at once.
+/// Distinguishes these requests from the others to the leader.
 const PREFIX: &[u8] = b"turn ";
 
 /// A request to the leader. Its response is empty.

@@ -1,4 +1,4 @@
-//! Requests to a task's agent at its address, as for releases without tunnels. The agent is only a
+//! Requests to a task's agent at its address, for when it has no tunnel. The agent is only a
 //! socket here. `tunnels.rs` tests the other path.
 
 use std::sync::Arc;

@@ -32,9 +32,6 @@ pub(crate) async fn handle(
     }
     let failure = |code, text: &str| match code {
         400 => StatusError::bad_request(text),
-        404 => StatusError::bad_request(format!(
-            "agent \"{agent}\" runs a release that cannot load images; upgrade it"
-        )),
         _ => StatusError::unavailable(format!("agent \"{agent}\" failed ({code}): {text}")),
     };
     let query = request.uri().query().unwrap_or_default();

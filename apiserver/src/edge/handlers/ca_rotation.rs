@@ -173,15 +173,8 @@ async fn late_clients(
     let members = context.store().members().await?;
     let others = members.iter().filter(|one| one.api_addr != context.address);
     let others = others.filter_map(|one| reports.remove(&one.name));
-    for mut progress in others.filter(|progress| progress.to == change.to) {
-        // Servers of release cc235a3 report agents as well.
-        let reported = progress.late.len();
-        progress
-            .late
-            .retain(|name| !name.starts_with(agents::USER_PREFIX));
-        if progress.late.len() == reported {
-            count = count.max(progress.late_count);
-        }
+    for progress in others.filter(|progress| progress.to == change.to) {
+        count = count.max(progress.late_count);
         users.extend(progress.late);
     }
     users.sort();

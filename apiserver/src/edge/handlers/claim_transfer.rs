@@ -57,7 +57,7 @@ pub(super) async fn handle(
         ));
     }
     check_params(&info, direction)?;
-    let (route, feature) = agent_route(&info)?;
+    let route = agent_route(&info)?;
     let namespace = info.path.namespace.as_deref().unwrap_or_default();
     let name = info.path.name.as_deref().unwrap_or_default();
     Box::pin(context.engine.admit_connect(UnstoredRequest {
@@ -98,9 +98,6 @@ pub(super) async fn handle(
     );
     let failure = |code, text: &str| match code {
         400 => StatusError::bad_request(text),
-        404 => StatusError::bad_request(format!(
-            "agent \"{agent}\" runs a release that cannot {direction} claims{feature}; upgrade it"
-        )),
         _ => StatusError::unavailable(format!("agent \"{agent}\" failed ({code}): {text}")),
     };
     let session = exec::proxy_session(context, info, (agent, &path), request, failure).await;
@@ -168,16 +165,11 @@ fn lost_host_advice(agent: &str) -> String {
     )
 }
 
-/// Returns the start of the agent's URL, and what an agent without that route cannot do.
-fn agent_route(info: &RequestInfo) -> Result<(String, &'static str), StatusError> {
+/// Returns the start of the agent's URL.
+fn agent_route(info: &RequestInfo) -> Result<String, StatusError> {
     match info.params.other("maxPauseMs").map(str::parse::<u64>) {
-        None => Ok(("/v1/volumes/transfer?".to_owned(), "")),
-        // Older agents ignore the parameter, and have no limit.
-        Some(Ok(0)) => Ok(("/v1/volumes/transfer?maxPauseMs=0&".to_owned(), "")),
-        Some(Ok(ms)) => Ok((
-            format!("/v1/volumes/bounded-transfer?maxPauseMs={ms}&"),
-            " with --max-pause",
-        )),
+        None => Ok("/v1/volumes/transfer?".to_owned()),
+        Some(Ok(ms)) => Ok(format!("/v1/volumes/transfer?maxPauseMs={ms}&")),
         Some(Err(error)) => Err(StatusError::bad_request(format!(
             "maxPauseMs must be a whole number of milliseconds: {error}"
         ))),

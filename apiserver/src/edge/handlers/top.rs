@@ -1,11 +1,8 @@
 //! `metrics.k8s.io`, which `kubectl top` and the autoscaler read. Agents report their average CPU usage.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use axum::response::Response;
 use jiff::Timestamp;
-use manifests::wire::{AgentUsage, CpuAverage, ResourceUsageSample, TaskUsage};
+use manifests::wire::{AgentUsage, ResourceUsageSample, TaskUsage};
 use objects::registry::builtin::pod::{METRICS_GROUP, METRICS_VERSION};
 use objects::selector::Selector;
 use objects::status::{GroupResource, StatusError};
@@ -17,9 +14,6 @@ use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response;
-
-/// An agent of release 0.1.0 reports no average. It is measured twice, with this time in between.
-const WINDOW: Duration = Duration::from_millis(500);
 
 /// Returns true for the paths of this API.
 pub(super) fn serves(path: &ResourcePath) -> bool {
@@ -54,20 +48,10 @@ pub(super) async fn handle(
         &measured,
     )?;
     let agents = usage::queried_agents(context, info).await?;
-    let before = usage::measure(context, agents.clone(), path.namespace.as_deref()).await;
-    let lacks_average = |one: &AgentUsage| {
-        let mut samples = one.tasks.iter().map(|task| task.usage).chain([one.host]);
-        one.problem.is_none() && samples.all(|sample| sample.average.is_none())
-    };
-    let mut again = None;
-    if before.iter().any(lacks_average) {
-        tokio::time::sleep(WINDOW).await;
-        again = Some(usage::measure(context, agents, path.namespace.as_deref()).await);
-    }
-    let after = again.as_deref().unwrap_or(&before);
+    let measured_usage = usage::measure(context, agents, path.namespace.as_deref()).await;
     let view = context.store().view();
     let api_version = format!("{METRICS_GROUP}/{METRICS_VERSION}");
-    let items = rates(&before, after, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {
+    let items = metrics(&measured_usage, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {
         if path.name.as_deref().is_some_and(|wanted| wanted != name) {
             return None;
         }
@@ -89,103 +73,71 @@ pub(super) async fn handle(
     Ok(response::value(200, &body))
 }
 
-/// Returns the namespace, name and metrics of each agent, or of each task, that both measurements have.
-fn rates<'a>(
-    before: &[AgentUsage],
-    after: &'a [AgentUsage],
-    of_nodes: bool,
-) -> Vec<(Option<&'a str>, &'a str, Value)> {
-    let before: BTreeMap<&str, &AgentUsage> = before.iter().map(|one| (&*one.agent, one)).collect();
+/// Returns the namespace, name and metrics of each agent, or of each task.
+fn metrics(agents: &[AgentUsage], of_nodes: bool) -> Vec<(Option<&str>, &str, Value)> {
     let mut found = Vec::new();
-    for now in after.iter().filter(|one| one.problem.is_none()) {
-        let Some(then) = before
-            .get(&*now.agent)
-            .filter(|then| then.problem.is_none())
-        else {
-            continue;
-        };
-        let window_us = (now.at_us - then.at_us).max(1).unsigned_abs();
-        let time = Timestamp::from_microsecond(now.at_us)
+    for agent in agents.iter().filter(|agent| agent.problem.is_none()) {
+        let time = Timestamp::from_microsecond(agent.at_us)
             .ok()
             .map(metadata::format_time);
-        let item = |field: &str, sample: ResourceUsageSample, value| {
-            let window_ms = sample
-                .average
-                .map_or(window_us / 1_000, |average| average.window_ms);
-            json!({"timestamp": time, "window": format!("{window_ms}ms"), field: value})
+        // As with metrics-server, what has no window yet is not listed.
+        let item = |field: &str, sample: ResourceUsageSample, value: Value| {
+            let window = format!("{}ms", sample.average?.window_ms);
+            Some(json!({"timestamp": time, "window": window, field: value}))
         };
         if of_nodes {
-            found.push((
-                None,
-                &*now.agent,
-                item("usage", now.host, rate(then.host, now.host, window_us)),
-            ));
+            let item = item("usage", agent.host, quantities(agent.host));
+            found.extend(item.map(|item| (None, &*agent.agent, item)));
             continue;
         }
-        let earlier: BTreeMap<_, _> = then
-            .tasks
-            .iter()
-            .map(|task| ((&task.namespace, &task.name), task))
-            .collect();
-        for task in &now.tasks {
-            if let Some(then) = earlier.get(&(&task.namespace, &task.name)) {
-                found.push((
-                    Some(&*task.namespace),
-                    &*task.name,
-                    item("containers", task.usage, containers(then, task, window_us)),
-                ));
-            }
+        for task in &agent.tasks {
+            let item = item("containers", task.usage, containers(task));
+            found.extend(item.map(|item| (Some(&*task.namespace), &*task.name, item)));
         }
     }
     found
 }
 
 /// An agent without cgroups measures only the Pod as a whole, which is then shown under its name.
-fn containers(then: &TaskUsage, now: &TaskUsage, window_us: u64) -> Value {
-    if now.containers.is_empty() {
-        return json!([{"name": now.name, "usage": rate(then.usage, now.usage, window_us)}]);
+fn containers(task: &TaskUsage) -> Value {
+    if task.containers.is_empty() {
+        return json!([{"name": task.name, "usage": quantities(task.usage)}]);
     }
-    let each = now.containers.iter().map(|one| {
-        let earlier = then
-            .containers
-            .iter()
-            .find(|other| other.name == one.name)
-            .unwrap_or(one);
-        json!({"name": one.name, "usage": rate(earlier.usage, one.usage, window_us)})
-    });
-    each.collect()
+    task.containers
+        .iter()
+        .map(|container| json!({"name": container.name, "usage": quantities(container.usage)}))
+        .collect()
 }
 
-fn rate(then: ResourceUsageSample, now: ResourceUsageSample, window_us: u64) -> Value {
-    let nanocores = now
-        .average
-        .unwrap_or_else(|| CpuAverage::between(then.cpu_us, now.cpu_us, window_us))
-        .nanocores;
-    json!({"cpu": format!("{nanocores}n"), "memory": format!("{}Ki", now.memory_bytes >> 10)})
+fn quantities(sample: ResourceUsageSample) -> Value {
+    let nanocores = sample.average.unwrap_or_default().nanocores;
+    json!({"cpu": format!("{nanocores}n"), "memory": format!("{}Ki", sample.memory_bytes >> 10)})
 }
 
 #[cfg(test)]
 mod tests {
+    use manifests::wire::CpuAverage;
+
     use super::*;
 
     #[test]
-    fn cpu_is_a_rate_between_two_measurements() {
-        let usage = |at_us, cpu_us| AgentUsage {
+    fn a_node_is_listed_once_its_agent_has_an_average() {
+        let usage = |average| AgentUsage {
             agent: "a1".to_owned(),
-            at_us,
             host: ResourceUsageSample {
-                cpu_us,
+                average,
                 memory_bytes: 2 << 20,
                 ..ResourceUsageSample::default()
             },
             ..AgentUsage::default()
         };
-        let after = [usage(1_500_000, 350_000)];
-        let found = rates(&[usage(1_000_000, 100_000)], &after, true);
+        let agents = [usage(Some(CpuAverage::between(100_000, 350_000, 500_000)))];
+        let found = metrics(&agents, true);
+        assert_eq!(found[0].2["window"], "500ms");
         assert_eq!(
             found[0].2["usage"],
             json!({"cpu": "500000000n", "memory": "2048Ki"})
         );
-        assert!(rates(&[], &after, true).is_empty());
+        assert!(metrics(&[usage(None)], true).is_empty());
     }
 }

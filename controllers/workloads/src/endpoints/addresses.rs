@@ -329,11 +329,6 @@ pub(crate) struct IngressStatusController {
 
 /// Returns the address at which clients reach an agent's Ingress.
 fn ingress_address(agent: &Agent) -> Option<IpAddr> {
-    let mut abilities = agent.status.as_ref()?.abilities.iter().flatten();
-    if !abilities.any(|name| name == "Ingress") {
-        return None;
-    }
-
     let own = ready_address(agent)?;
     let listeners = ingress_listeners(agent);
     let address = |listener: &SocketAddr| match listener.ip() {
@@ -341,12 +336,10 @@ fn ingress_address(agent: &Agent) -> Option<IpAddr> {
         ip if ip.is_unspecified() => (own.is_ipv4() || ip.is_ipv6()).then_some(own),
         ip => (own.is_loopback() || !ip.is_loopback()).then_some(ip),
     };
-    // An agent of release 0.1.0 lists none.
     listeners
         .iter()
         .filter_map(address)
         .min_by_key(IpAddr::is_ipv6)
-        .or(listeners.is_empty().then_some(own))
 }
 
 /// Returns the newest default class of another controller, if the Ingress has no class.

@@ -101,7 +101,7 @@ fn the_reason_of_a_release_decides_on_the_loss_and_the_teardown() {
         ("released=Failed", [true, false], [true, true]),
         ("released=Stopped", [false, false], [true, false]),
         ("released=Finished", [false, false], [false, false]),
-        // A library of release 0.4.0 gives no reason, and keeps that of an earlier holder.
+        // Another library, such as client-go, gives no reason, and keeps that of an earlier holder.
         (
             "released=Failed annotated=0",
             [false, false],

@@ -180,7 +180,7 @@ fn a_reservation_is_offered_only_to_who_could_launch_its_task() {
     );
 }
 
-/// Schedulers of release 0.4.0 run further tasks in a reservation, and replace its task by one of another name.
+/// A scheduler may run further tasks in a reservation, and replace its task by one of another name.
 #[test]
 fn a_lent_reservation_serves_others_while_its_task_runs_or_has_ended() {
     let mut sim = played(

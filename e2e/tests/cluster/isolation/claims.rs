@@ -35,7 +35,6 @@ pub(super) async fn check(admin: &kube::Client, b: &IsolationClient) -> TestResu
         (A, "rows", 403, "Forbidden"),
         (B, "foreign", 400, "is not bound to an existing volume"),
     ] {
-        // With `maxPauseMs`, the server uses the agent's route `bounded-transfer`.
         for direction in ["export", "export?maxPauseMs=60000", "import"] {
             let mut request =
                 IsolationRequest::get(format!("{}/{name}/{direction}", claims(namespace)));

@@ -12,7 +12,7 @@ use crate::edge::context::ApiContext;
 use crate::pki::CertIdentity;
 
 /// The prefix of an agent's user name.
-pub(super) const USER_PREFIX: &str = "stoa:agent:";
+const USER_PREFIX: &str = "stoa:agent:";
 
 /// Updates an agent's record from the verified certificate of a request. Issuing a certificate proves too
 /// little: the response may get lost, or the agent's disk may be full.

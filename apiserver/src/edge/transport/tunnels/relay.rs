@@ -101,7 +101,7 @@ enum RelayResponse {
     Tunnel(Upgraded),
     /// 204: the agent is connected to that server.
     Connected,
-    /// 404, which is also the response of releases without this route.
+    /// 404: it is not.
     Disconnected,
     /// Any other response, or none.
     Failed,

@@ -18,8 +18,6 @@ struct ServerProblemList {
 struct ServerProblems {
     name: String,
     role: String,
-    /// Release 0.2.0 does not send it.
-    #[serde(default)]
     problems: Vec<String>,
 }
 

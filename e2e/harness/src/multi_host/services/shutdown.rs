@@ -18,21 +18,8 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
     let web = WebDeployment::create(&cluster).await?;
     let pod = web.start_client(&cluster, "a", "a4").await?;
     let staying = NetworkEndpoint::host(&cluster, "a4")?;
-    let leaving = NetworkEndpoint::host(&cluster, "a5")?;
 
-    let clients = match options.old {
-        None => all_clients(&cluster, &web, &pod)?,
-        // The DNS server and the Ingress of release 0.1.0 are down while its agent restarts.
-        Some(_) => {
-            let without_dns = NetworkEndpoint {
-                name_server: None,
-                ..pod.clone()
-            };
-            [without_dns, staying.clone(), leaving]
-                .map(|client| (client, web.service))
-                .into()
-        }
-    };
+    let clients = all_clients(&cluster, &web, &pod)?;
     let traffic = start_traffic(clients).await?;
     for node in rolling::UPGRADE_ORDER {
         rolling::roll_out(&mut cluster, &options.stoa, [node]).await?;
