@@ -143,7 +143,6 @@ pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
                     FinalResult::Failed(_) => TaskState::Failed,
                     FinalResult::Blocked(_) => return StatusFinality::Final(end, Vec::new()),
                 };
-                // A group that finished under release 59ace76 has a phase but no conditions.
                 StatusFinality::Final(end, terminal_conditions(state, None, None, None))
             })
         }

@@ -30,7 +30,7 @@ pub struct Why {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) problem_conditions: Vec<String>,
     /// The summary, with the details as its children. The CLI prints the lines and does not decode
-    /// this, so it works with a server that sends no findings, or reasons that it does not know.
+    /// this, so it works with reasons that it does not know.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     finding: Option<RenderedFinding>,
     /// What the rules of the list of problems find in this object, the worst first.

@@ -97,22 +97,8 @@ pub(super) async fn try_apply(
         return Ok(unchanged(ready, live, options));
     }
     // The server merges again, so that a concurrent change to the same list is not lost.
-    match update(
-        cluster,
-        ready,
-        &live,
-        (three_way::MEDIA_TYPE, &ready.object),
-        options,
-    )
-    .await
-    {
-        // A server before 0.2.0 lacks this media type.
-        Err(e) if e.code() == Some(415) => {
-            let patch = three_way::merge_patch(&live, &wanted).into();
-            update(cluster, ready, &live, (MERGE_PATCH, &patch), options).await
-        }
-        result => result,
-    }
+    let patch = (three_way::MEDIA_TYPE, &ready.object);
+    update(cluster, ready, &live, patch, options).await
 }
 
 /// Creates an object.

@@ -5,6 +5,7 @@ mod claims;
 mod create;
 mod directory;
 mod images;
+mod migrations;
 mod objects;
 mod overwrite;
 mod plan;

@@ -150,7 +150,7 @@ impl ClaimTransfer {
     }
 
     fn refusal(&self, error: ApiRequestError) -> CliError {
-        let hint = "check the name with `stoa get pvc`; servers up to 0.2.0 cannot transfer claims";
+        let hint = "check the name with `stoa get pvc`";
         match &error {
             ApiRequestError::Status(status) if status.code == 404 => {
                 without_hint(status).hint(hint)

@@ -56,13 +56,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 
 /// Returns a link that signs in as the cluster's user.
 pub(crate) async fn create_link(cluster: &ClusterConnection) -> CliResult<String> {
-    let link = match cluster.send(CliRequest::post(LINKS_PATH, &json!({}))).await {
-        Ok(response) => response.value,
-        Err(error) if error.is_not_found() => {
-            return Err(CliError::new("this server has no console").hint("upgrade the servers"));
-        }
-        Err(error) => return Err(cluster.to_cli_error(error)),
-    };
+    let link = cluster
+        .fetch(CliRequest::post(LINKS_PATH, &json!({})))
+        .await?;
     let link: ConsoleLink = codec::from_value(&link)
         .map_err(|e| CliError::new("the server's response contains no link").with_cause(e))?;
     let mut base = cluster.server.trim_end_matches('/').to_owned();

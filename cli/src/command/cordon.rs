@@ -139,11 +139,8 @@ fn cordon_patch(spec: &AgentSpec, cordoned: bool, now: Timestamp) -> Option<Valu
     if !was && !is_drained && later.len() == windows.len() {
         return None;
     }
-    let mut change = json!({"unschedulable": false});
-    // Set these fields only if needed, because servers of releases before b5e13f8 do not know them.
-    if is_drained {
-        change["drain"] = Value::Null;
-    }
+    let mut change = json!({"unschedulable": false, "drain": null});
+    // A merge patch replaces the whole list, which would drop a window that was just added.
     if later.len() < windows.len() {
         change["maintenance"] = json!(later);
     }
@@ -166,7 +163,7 @@ mod tests {
             (
                 json!({"unschedulable": true}),
                 false,
-                Some(json!({"unschedulable": false})),
+                Some(json!({"unschedulable": false, "drain": null})),
             ),
             (json!({"maintenance": [later]}), false, None),
             (

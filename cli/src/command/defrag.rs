@@ -78,12 +78,13 @@ async fn list(cluster: &ClusterConnection, resource_type: &ResourceType) -> CliR
         "api"
     };
     let path = format!("/{root}/{}/{plural}", resource_type.api_version);
-    // An older server or role lacks these kinds. Without them, no task with a volume is moved.
+    // A role may lack these kinds. Without them, no task with a volume is moved.
     let is_optional =
         plural.contains("volume") || resource_type.api_version.starts_with("storage.");
-    let mut list = match cluster.fetch(CliRequest::get(path)).await {
-        Err(_) if is_optional => return Ok(Vec::new()),
-        list => list?,
+    let mut list = match cluster.send(CliRequest::get(path)).await {
+        Ok(response) => response.value,
+        Err(error) if is_optional && error.code() == Some(403) => return Ok(Vec::new()),
+        Err(error) => return Err(cluster.to_cli_error(error)),
     };
     match list.get_mut("items").map(Value::take) {
         Some(Value::Array(items)) => Ok(items),

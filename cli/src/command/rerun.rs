@@ -9,7 +9,7 @@ use manifests::dependency::{WorkKind, WorkRef};
 use manifests::duration::Span;
 use manifests::kinds::submission::SealedVariables;
 use manifests::kinds::{Task, TaskGroup};
-use manifests::workload::{RERUN_ANNOTATION, is_array};
+use manifests::workload::RERUN_ANNOTATION;
 use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
@@ -76,15 +76,9 @@ async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) 
         &work::object_path(cluster, &work),
         &[("fieldManager", "stoa-run")],
     );
-    let written = cluster
+    cluster
         .write(CliRequest::patch(path, MERGE_PATCH, &patch))
         .await?;
-    if work.kind == WorkKind::Job
-        && (failed_indexes(&written).is_some() || require_failure(&work, &written).is_ok())
-    {
-        let error = CliError::new(format!("the server cannot rerun {work}"));
-        return Err(error.hint("upgrade all servers to this release"));
-    }
     let which = indexes.map(|list| format!(": indexes {list}"));
     output::line(&format!("{work} runs again{}", which.unwrap_or_default()))
 }
@@ -167,7 +161,6 @@ fn job_patch(
     changes: &RerunChanges,
     of_submission: &SubmissionChanges<'_>,
 ) -> Result<Value, String> {
-    let is_array = is_array(&job);
     let mut stored = submission::of_job(&job);
     let has_script = stored
         .as_ref()
@@ -177,10 +170,6 @@ fn job_patch(
         set_submission(&mut job, *changed);
     }
     let mut spec = job.spec.unwrap_or_default();
-    // The manual of release 0.4.0 cancels an array with this deadline, which would stop the rerun too.
-    if is_array && spec.active_deadline_seconds == Some(1) {
-        spec.active_deadline_seconds = None;
-    }
     changes.apply_to_job(&mut spec, has_script)?;
     let spec =
         json!({"template": spec.template, "activeDeadlineSeconds": spec.active_deadline_seconds});

@@ -10,8 +10,8 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::name::TargetName;
+use crate::output;
 use crate::selection::SelectionArgs;
-use crate::{ambient, output};
 
 /// The kinds in which a name without a kind is looked up.
 const SEARCHED_KINDS: &str = "deployments,statefulsets,daemonsets,cronjobs,jobs,services,ingresses,\
@@ -89,25 +89,10 @@ pub(crate) async fn fetch_problems(
         ("namespace", namespace.unwrap_or_default()),
         ("resource", resource.unwrap_or_default()),
     ];
-    match why::get(
-        cluster.client(),
-        &with_query("/apis/stoa.dev/v1/problems", &query),
-    )
-    .await
-    {
-        // As in `explain`, the server may be an older one.
-        Err(error) if matches!(error.code(), Some(403..=405)) => {
-            Box::pin(why::list_problems(
-                cluster.client(),
-                namespace,
-                resource,
-                ambient::now(),
-            ))
-            .await
-        }
-        list => list,
-    }
-    .map_err(|error| cluster.to_cli_error(error))
+    let path = with_query("/apis/stoa.dev/v1/problems", &query);
+    why::get(cluster.client(), &path)
+        .await
+        .map_err(|error| cluster.to_cli_error(error))
 }
 
 /// Adds `-n` to the commands that a line advises, so that they work as pasted. Their texts are
@@ -217,18 +202,11 @@ async fn explain(
     name: &TargetName,
 ) -> CliResult<Why> {
     let path = kind.object_path(&cluster.namespace, name);
-    match cluster.send(CliRequest::get(format!("{path}/why"))).await {
-        Ok(response) => codec::from_value(&response.value)
-            .map_err(|e| CliError::new("cannot decode the server's explanation").with_cause(e)),
-        // An older server rejects the subresource with one of these codes. If it is the object that
-        // is missing or forbidden, the next request fails in the same way.
-        Err(error) if matches!(error.code(), Some(403..=405)) => {
-            let singular = Some(kind.singular.as_str());
-            let why = why::explain_object(cluster.client(), &path, singular, ambient::now());
-            Box::pin(why).await.map_err(|e| cluster.to_cli_error(e))
-        }
-        Err(error) => Err(cluster.to_cli_error(error)),
-    }
+    let response = cluster
+        .fetch(CliRequest::get(format!("{path}/why")))
+        .await?;
+    codec::from_value(&response)
+        .map_err(|e| CliError::new("cannot decode the server's explanation").with_cause(e))
 }
 
 #[cfg(test)]
@@ -237,6 +215,7 @@ mod tests {
     use why::workload::fixtures;
 
     use super::*;
+    use crate::ambient;
 
     /// The client can move the time forward, which a test of the server's list cannot.
     async fn check_stuck_objects(client: &kube::Client) {
@@ -264,14 +243,13 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_server_without_the_subresource_is_explained_by_the_client() {
+    async fn stuck_objects_become_problems() {
         let dir = tempfile::tempdir().unwrap();
         let any_port = "127.0.0.1:0".parse().unwrap();
         let options = apiserver::Options {
             data_dir: dir.path().to_owned(),
             listen: any_port,
             peer_listen: any_port,
-            explanations: None,
             ..apiserver::Options::default()
         };
         let (service, handle) = Box::pin(apiserver::Service::start(options)).await.unwrap();
@@ -284,14 +262,8 @@ mod tests {
             ..ConnectionFlags::default()
         };
         let cluster = connect.cluster().await.unwrap();
-        let kinds = Kinds::built_in();
-        let kind = kinds.resolve("namespace").unwrap();
-        let name = |text| TargetName::new(text).unwrap();
-        let why = explain(&cluster, kind, &name("default")).await.unwrap();
-        assert_eq!(why.summary, "namespace/default is Active");
-        let missing = explain(&cluster, kind, &name("none")).await.unwrap_err();
-        assert_eq!(missing.code(), CliExitCode::NotFound);
-        let list = fetch_problems(&cluster, None, None).await.unwrap();
+        let list = why::list_problems(cluster.client(), None, None, ambient::now());
+        let list = Box::pin(list).await.unwrap();
         assert_eq!(render_problems(&list, None), ["No problems found."]);
         Box::pin(check_stuck_objects(cluster.client())).await;
         shutdown.cancel();

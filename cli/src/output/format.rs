@@ -104,8 +104,8 @@ impl OutputFormat {
 
     /// Prints the objects of manifests as a List, or one by one if the JSONPath is for one object.
     pub(crate) fn print_manifests(&self, objects: &[Value]) -> CliResult {
-        // kubectl applies such a path to the List, and prints nothing. Scripts for release 0.3.0
-        // expect each object's value. Neither fails here for an index outside its list.
+        // kubectl applies such a path to the List, and prints nothing. Each object's value is what
+        // the user has asked for. Neither fails here for an index outside its list.
         if let Self::JsonPath(template) = self
             && template.is_for_one_object()
         {

@@ -121,7 +121,7 @@ tenantTest("a longer name does not push a link in another column aside", async (
 });
 
 pageTest("a link stays under the pointer while a panel above it changes", async (page) => {
-  const why = { summary: "", lines: [] };
+  const why = { finding: { reason: "Problem", parts: [], children: [] } };
   const problem = (/** @type {string} */ title) => ({
     level: "Failing",
     reason: "Error",

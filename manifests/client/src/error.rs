@@ -39,8 +39,7 @@ pub struct FailureStatus {
 }
 
 impl FailureStatus {
-    /// Parses an error response with this status code. Proxies and old servers respond in plain
-    /// text.
+    /// Parses an error response with this status code. A proxy may respond in plain text.
     #[must_use]
     pub fn from_response(code: u16, body: &[u8]) -> Self {
         let status: Value = codec::from_slice(body).unwrap_or_default();
@@ -83,17 +82,9 @@ impl From<kube::core::Status> for FailureStatus {
     }
 }
 
-/// Servers up to 0.2.0 do not send the typed cause, so the form of their `Status` counts too.
 fn is_dynamic_admission(status: &kube::core::Status) -> bool {
-    let Some(details) = &status.details else {
-        // Their webhooks' rejections have no details. The server's own name the object, unless it
-        // could not read the request.
-        return !matches!(&*status.reason, "BadRequest" | "RequestEntityTooLarge");
-    };
-    details.causes.iter().any(|cause| {
-        let is_of_old_policy = cause.reason.is_empty() && cause.field.is_empty();
-        cause.reason == DYNAMIC_ADMISSION_CAUSE || is_of_old_policy
-    })
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == DYNAMIC_ADMISSION_CAUSE)
 }
 
 impl From<FailureStatus> for ApiRequestError {
@@ -204,8 +195,7 @@ mod tests {
                 r#"{"causes":[{"reason":"DynamicAdmission"}]}"#,
                 true,
             ),
-            ("Invalid", r#"{"causes":[{"message":"no"}]}"#, true),
-            ("Forbidden", "null", true),
+            ("Invalid", r#"{"causes":[{"message":"no"}]}"#, false),
             ("BadRequest", "null", false),
             ("Forbidden", r#"{"kind":"pods"}"#, false),
             (

@@ -236,7 +236,7 @@ impl LaunchChanges {
 /// Gives the reservation to the unit's first task, unless the scheduler has given it to one permanently. A spec
 /// that lends may be a copy of an earlier launch's.
 ///
-/// Schedulers of release 0.4.0 may run further tasks in such a reservation, or replace the task by one of
+/// The scheduler may run further tasks in such a reservation, or replace the task by one of
 /// another name. So it is kept only while its task waits. If it is also large enough for other members of a gang, it
 /// gets no task: they wait whenever the first one does, and the gang could not start again without it.
 fn set_default_task(spec: &mut ReservationSpec, tasks: &[Arc<Task>]) {

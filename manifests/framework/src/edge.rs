@@ -13,9 +13,7 @@ use client::edge::failover::{self, ServerEndpoint};
 use client::edge::proxy;
 use client::proxy::Proxy;
 use client::transaction::{PATH, TransactionResponseBody};
-use client::{
-    Api, ApiRequestError, Backoff, ListWatchUpdate, ObjectWatcher, TransactionOutcome, kubeconfig,
-};
+use client::{Api, ApiRequestError, Backoff, ObjectWatcher, TransactionOutcome, kubeconfig};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use jiff::Timestamp;
@@ -254,7 +252,6 @@ impl Driver {
         let mut groups = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
         let mut reservations = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
         let mut volumes = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
-        let mut may_read_volumes = true;
         let mut others = watches::watch_all(&self.client, &self.namespace, &self.watched);
         for kind in &self.watched {
             session.await_list(*kind);
@@ -266,16 +263,7 @@ impl Driver {
                 next = tasks.next() => next.map(|it| session.on_task(&it, scheduler)),
                 next = groups.next() => next.map(|it| session.on_group(&it)),
                 next = reservations.next() => next.map(|it| session.on_reservation(&it)),
-                next = volumes.next(), if may_read_volumes => match next {
-                    // A role that was written for release 0.3.0 need not cover them.
-                    Err(error) if error.code() == Some(403) => {
-                        scheduler.on_warning(&format!("rounds show no Volumes: {error}"));
-                        session.on_volume(&ListWatchUpdate::Synced(String::new()));
-                        may_read_volumes = false;
-                        Ok(())
-                    }
-                    next => next.map(|it| session.on_volume(&it)),
-                },
+                next = volumes.next() => next.map(|it| session.on_volume(&it)),
                 Some((kind, next)) = others.next() => match next {
                     // Without its first list there would be no rounds, and nobody would notice.
                     Err(error) if error.is_not_found() => return Err(DriverError::NoKind((kind.plural)(), error)),
@@ -333,7 +321,7 @@ impl Driver {
         elapsed
     }
 
-    /// Without scores, as from a server of release 0.3.0, the accept still checks the rules.
+    /// Without scores, as during an election, the accept still checks the rules.
     async fn read_scores(&self) -> Option<PlacementScores> {
         let frameworks = kube::core::Request::new(Framework::url_path(&(), Some(&self.namespace)));
         let mut request = frameworks.get_subresource("scores", &self.framework).ok()?;

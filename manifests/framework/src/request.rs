@@ -230,7 +230,7 @@ impl LocatedRefusal {
         let origin = operation.and_then(|index| request.origin(index));
         let task = take_index(&mut field, "tasks[").or(origin.and_then(|(_, task)| task));
         let offer = take_index(&mut field, "offers[").map_or(0, |n| n + 1);
-        // Servers of release 0.2.0 have only the code.
+        // Authorisation, admission and validation have no reasons of the allocator.
         let by_code = match code {
             _ if code == 403 || given.reason == DYNAMIC_ADMISSION_CAUSE => RefusalCause::Forbidden,
             404 | 409 if task.is_some() || !request.chosen.is_empty() => {

@@ -114,7 +114,7 @@ function problemRow(problem, shownNamespace) {
  * @param {import("../types/why.js").Problem} problem
  */
 function shortCause({ reason, cause = "", why }) {
-  const findings = withDepths(why.finding?.children ?? [], 0).map(({ finding }) => finding);
+  const findings = withDepths(why.finding.children, 0).map(({ finding }) => finding);
   const fallback = KILLS.includes(reason) ? findings[0] : undefined;
   const found = findings.find((finding) => CAUSES.has(finding.reason)) ?? fallback;
   return found?.parts.map((part) => part.text).join("") ?? cause;

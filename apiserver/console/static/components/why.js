@@ -36,13 +36,7 @@ export function whyPanel({ path, onLoad }, signal) {
 }
 
 /** @param {Why} why */
-export function explanation({ summary, lines, finding }) {
-  // During an upgrade, a server of release 0.4.0 may respond. It sends only text.
-  if (!finding) {
-    const items = lines.map((line) => h("li", null, text(withoutEscapes(line))));
-    return [h("p", { class: "why-summary" }, text(summary)), h("ul", null, items)];
-  }
-
+export function explanation({ finding }) {
   const rows = withDepths(finding.children, 0);
   // A summary that only names the object would repeat the page's title, so the next row replaces it.
   const headline = finding.reason === "Exists" ? rows.shift()?.finding : finding;

@@ -9,7 +9,7 @@
  * @property {string[]} lines The details. Two leading spaces mark each level of nesting.
  * @property {WhyReference[]} references The other objects that the summary and the lines name.
  * @property {string[]} [problemConditions] The types of its conditions that report a problem.
- * @property {Finding} [finding] The summary and the lines as a tree. Release 0.4.0 does not send it.
+ * @property {Finding} finding The summary and the lines as a tree.
  * @property {{level: "Degraded" | "Failing", reason: string}[]} [problems] The object's own.
  */
 

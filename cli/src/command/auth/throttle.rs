@@ -72,10 +72,7 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 
 /// Returns the names of the user's Throttles.
 async fn throttles_of(cluster: &ClusterConnection, user: &str) -> CliResult<Vec<String>> {
-    let list = cluster.find(PATH).await?.ok_or_else(|| {
-        CliError::new("this server's release cannot throttle one user")
-            .hint("upgrade it, or use `stoa auth revoke --user`")
-    })?;
+    let list = cluster.fetch(CliRequest::get(PATH)).await?;
     let all = items::<Throttle>(list).into_iter();
     Ok(all
         .filter(|one| one.spec.user == user)

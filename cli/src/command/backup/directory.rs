@@ -23,7 +23,7 @@ use manifests::wire::ArchivedImage;
 use manifests::{codec, storage};
 use serde::{Deserialize, Serialize};
 
-use super::{CLAIMS, warning_line};
+use super::{CLAIMS, migrations, warning_line};
 use crate::atomic_file::{AtomicFile, PART_EXTENSION, unwritable};
 use crate::cluster::decode;
 use crate::exit::{CliError, CliResult};
@@ -46,8 +46,7 @@ pub(super) struct BackupIndex {
     /// No part of the backup is older. A snapshot has none.
     pub(super) started_at: Option<Time>,
     pub(super) is_complete: bool,
-    /// `backup create` has tried every part. Release 0.4.0 does not write it.
-    #[serde(default)]
+    /// `backup create` has tried every part.
     pub(super) has_ended: bool,
     /// Why each part that an incomplete backup lacks was not saved, by the part's description.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -181,7 +180,7 @@ impl BackupDirectory {
                 .hint("name the directory that has the file `index`")
         })?;
         // A backup that has ended has listed what it has, and what it lacks.
-        if index.is_complete || index.has_ended {
+        if index.has_ended {
             return Ok(index);
         }
 
@@ -230,11 +229,16 @@ impl BackupDirectory {
             invalid("was saved with another key, or is damaged")
                 .hint("pass the --key-file that `stoa backup create` had")
         })?;
-        codec::from_slice(&json).map_err(|error| invalid("cannot be decoded").with_cause(error))
+        let undecodable = |error| invalid("cannot be decoded").with_cause(error);
+        let mut index = codec::from_slice(&json).map_err(undecodable)?;
+        migrations::migrate(&mut index).map_err(invalid)?;
+        codec::from_value(&index).map_err(undecodable)
     }
 
     pub(super) async fn write_index(&self, index: &BackupIndex) -> CliResult {
-        let json = serde_json::to_vec(index).map_err(io::Error::from)?;
+        let mut json = serde_json::to_value(index).map_err(io::Error::from)?;
+        migrations::set_current_version(&mut json);
+        let json = json.to_string().into_bytes();
         let mut file = AtomicFile::create(&self.path.join(INDEX)).await?;
         file.write(HEADER).await?;
         file.write(&self.key.seal(HEADER, &json)).await?;

@@ -177,23 +177,15 @@ impl<'a> RestoredObject<'a> {
 
     /// Whether this claim has files that must be kept.
     pub(super) async fn has_data(&self) -> CliResult<bool> {
-        let dry_run = CliRequest::get(format!("{}/import?dryRun=All", self.path()));
-        let response = self.cluster.send(dry_run).await;
         let Some(claim) = self.present.as_ref().map(decode).transpose()? else {
-            return match response {
-                // A server that does not know the parameter would also ignore that a claim awaits its import.
-                Err(error) if error.code() == Some(400) => Err(self
-                    .cluster
-                    .to_cli_error(error)
-                    .hint("servers up to 0.3.0 would start Pods on empty claims; upgrade them")),
-                Ok(_) | Err(_) => Ok(false),
-            };
+            return Ok(false);
         };
         if !storage::is_bound(&claim) || storage::awaits_import(&claim) {
             return Ok(false);
         }
         // The phase becomes Lost only a moment after the deletion of its agent.
-        match response {
+        let dry_run = CliRequest::get(format!("{}/import?dryRun=All", self.path()));
+        match self.cluster.send(dry_run).await {
             Ok(_) => Ok(true),
             Err(error) if error.code() == Some(409) => Ok(false),
             // It is not a local claim.

@@ -7,8 +7,8 @@ use manifests::stored_bytes::StoredBytesList;
 use serde::de::DeserializeOwned;
 
 use super::{TopSortOrder, format_size};
-use crate::cluster::{ClusterConnection, decode};
-use crate::exit::{CliError, CliResult};
+use crate::cluster::{CliRequest, ClusterConnection, decode};
+use crate::exit::CliResult;
 use crate::output::{self, Grid};
 
 /// Prints a row for each user on each server, because limits apply to each server.
@@ -108,9 +108,5 @@ pub(super) async fn print_namespaces(
 }
 
 async fn fetch<T: DeserializeOwned>(cluster: &ClusterConnection, path: &str) -> CliResult<T> {
-    let too_old = || {
-        CliError::new("this server's release does not report that")
-            .hint("upgrade it, or use another server")
-    };
-    decode(&cluster.find(path).await?.ok_or_else(too_old)?)
+    decode(&cluster.fetch(CliRequest::get(path)).await?)
 }

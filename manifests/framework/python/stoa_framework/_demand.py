@@ -45,8 +45,8 @@ class RoundDemand(NamedTuple):
 
 class OfferDemand:
     def __init__(self, framework: Object) -> None:
-        # None until the first scores have arrived.
-        self.server_takes_choices: bool | None = None
+        # Until the first scores have arrived, only offers can launch.
+        self.has_scores = False
         self._needed_at = -math.inf
         self._unscored_since: dict[str, float] = {}
         self._held_since: float | None = None
@@ -55,12 +55,6 @@ class OfferDemand:
         self._needs_revive = True
         self._is_choosing = False
         self._revived: int = framework.spec.get("demand", {}).get("revived", 0)
-
-    def set_server_takes_choices(self, takes_choices: bool) -> None:
-        """The leader changes between releases during an upgrade."""
-        if takes_choices != self.server_takes_choices:
-            self.server_takes_choices = takes_choices
-            self.forget()
 
     def forget(self) -> None:
         """Makes the next round write the demand again."""
@@ -89,7 +83,7 @@ class OfferDemand:
     def _update(self, round: RoundDemand, has_only_declined: bool, now: float) -> Json | None:
         self._unscored_since = {unit: self._unscored_since.get(unit, now) for unit in round.unscored}
         has_unscored = now - min(self._unscored_since.values(), default=now) >= UNSCORED_MAX
-        needs_offers = round.needs_offers or (has_unscored and bool(self.server_takes_choices))
+        needs_offers = round.needs_offers or (has_unscored and self.has_scores)
         if needs_offers:
             self._needed_at = now
         wanted = round.pending | ({NEW_WORK} if needs_offers else set())
@@ -100,7 +94,7 @@ class OfferDemand:
         # A scheduler may make a task for each offer, without requesting any. Its offers end once it leaves them unused.
         awaits_offers = round.has_read_offers and not (wanted or is_idle or self._is_choosing)
         was_choosing = self._is_choosing
-        self._is_choosing = bool(self.server_takes_choices) and not self.wants_offers(now) and not awaits_offers
+        self._is_choosing = self.has_scores and not self.wants_offers(now) and not awaits_offers
         if self._is_choosing:
             # An idle scheduler gets an offer only if somebody has turned them on again.
             is_due = not was_choosing or revives or is_idle

@@ -21,7 +21,7 @@ from ._requests import WAITING, Request, operation
 from ._round import LOG, Scheduler
 from ._session import Session
 from ._timer import RoundTimer
-from ._watches import GROUPS, Watch, standard_watches
+from ._watches import Watch, standard_watches
 
 # How long a starting driver tries to reach a server. An election takes two seconds.
 START_TIMEOUT = 10
@@ -165,12 +165,7 @@ class ActiveInstance:
             for event, content in self._api.watch(watch.path(self._namespace), fields, self._stop):
                 self._events.put((key, event, content))
         except Exception as error:  # noqa: BLE001 (the main thread raises it)
-            if key == GROUPS and isinstance(error, ApiError) and error.code == 403:
-                # A role for release 0.4.0 need not include them.
-                LOG.warning("`round.groups` stays empty: %s", error)
-                self._events.put((key, "LIST", []))
-            else:
-                self._events.put(error)
+            self._events.put(error)
 
     def _observe(self, timer: RoundTimer) -> None:
         """Applies changes until a round is due."""

@@ -93,7 +93,7 @@ class TaskUnit:
         return bool(self._created or self._deleted) or "uid" not in self.tasks[0].metadata
 
     def _with_owner(self, reservation: Object) -> Object:
-        """Schedulers of release 0.4.0 may run further tasks in the reservation, so it is lent while its task runs."""
+        """The scheduler may run further tasks in the reservation, so it is lent while its task runs."""
         # A spec that lends may be a copy of an earlier launch's.
         if reservation.spec.get("task") and not reservation.spec.get("lend"):
             return reservation

@@ -14,7 +14,7 @@ class RoundScores:
         self.namespace = namespace
         self.units: list[list[str]] = [[task["name"] for task in unit] for unit in response["units"]]
         self.listed = {name for unit in self.units for name in unit}
-        # A server of release 0.4.0 sends none, and takes no choices.
+        # None in a round without scores.
         self.capacity: list[Json] | None = response.get("capacity")
         # Whether a unit was tried that only real offers can launch.
         self.needs_offers = False

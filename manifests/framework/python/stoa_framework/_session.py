@@ -106,8 +106,8 @@ class Session:
 
     @property
     def wants_scores(self) -> bool:
-        """They also have the load of the offers' agents, and show whether the server takes choices."""
-        return self._demand.server_takes_choices is None or bool(self._cache["Offer"]) or self._has_pending
+        """They also have the load of the offers' agents."""
+        return not self._demand.has_scores or bool(self._cache["Offer"]) or self._has_pending
 
     @property
     def _has_pending(self) -> bool:
@@ -120,8 +120,7 @@ class Session:
         if self._choices.is_binding(self._cache["Task"], scores, now):
             return []
         self._unobserved.clear()
-        if response is not None:
-            self._demand.set_server_takes_choices(scores.capacity is not None)
+        self._demand.has_scores |= scores.capacity is not None
         self._window.apply(scores)
         for task, agent, refusal in self._choices.take_overdue(self._cache["Task"], now):
             self._refused_until[agent, task] = now + REFUSAL_MEMORY
@@ -134,8 +133,6 @@ class Session:
         self.is_finished = round._is_finished
         self._window.on_round(has_launched=any(unit.is_launched for unit in pending))
 
-        if round._chosen and response is not None and scores.capacity is None:
-            self.warn("`choose` has no effect until the servers are newer than release 0.4.0")
         choices = [] if scores.capacity is None else self._choices.requests(round, pending, now)
         offers = [offer for offer in round._offers if offer.offers]
         writes = self._decline(offers, RoundDemand.of(round, pending), now)

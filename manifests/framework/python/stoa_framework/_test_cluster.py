@@ -214,7 +214,7 @@ class TestCluster:
         line = self._process.stdout.readline()
         if not line:
             self.close()
-            raise DriverError("`stoa test-cluster` has ended; it needs a release after 0.4.0")
+            raise DriverError("`stoa test-cluster` has ended")
         response = json.loads(line)
         self.now = response["nowMs"] / 1000
         if held_changes is None:

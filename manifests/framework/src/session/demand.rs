@@ -15,7 +15,7 @@ const UNSCORED_MAX: SignedDuration = SignedDuration::from_secs(2);
 /// What the session has written to its Framework's `demand`, and why.
 #[derive(Debug)]
 pub(super) struct DemandState {
-    /// Whether the server takes choices, as far as its scores have shown.
+    /// Whether the allocator has shown free capacity yet. Until then, only offers can launch.
     can_choose: bool,
     /// Whether offers are off, because the scheduler's launches are choices.
     is_choosing: bool,
@@ -56,11 +56,9 @@ impl DemandState {
         }
     }
 
-    /// Learns whether the server takes choices. Empty scores say nothing: their request may have failed.
+    /// Takes the scores of a round. They have no capacity if their request has failed.
     pub(super) const fn observe(&mut self, scores: &PlacementScores) {
-        if scores.capacity.is_some() || !scores.units.is_empty() {
-            self.can_choose = scores.capacity.is_some();
-        }
+        self.can_choose |= scores.capacity.is_some();
     }
 
     /// Whether the scheduler has needed no offers lately.
