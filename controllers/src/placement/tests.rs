@@ -22,7 +22,7 @@ fn observe(cache: &mut ObjectCache, plural: &str, object: &Value) {
 fn agent(cache: &mut ObjectCache, ledger: &mut Ledger, name: &str, spec: &Value) {
     let object = json!({
         "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": name}, "spec": spec,
-        "status": {"phase": "Ready", "allocatable": {"cpus": "8", "mem": "8"}},
+        "status": {"phase": "Ready", "abilities": ["Mounts"], "allocatable": {"cpus": "8", "mem": "8"}},
     });
     observe(cache, "agents", &object);
     let name = ObjectName::from(name);
@@ -402,7 +402,7 @@ fn only_her_tasks_in_that_namespace_avoid_an_agent_that_lacks_a_submitters_accou
         task(&mut cache, "t", "web", &spec);
 
         let task = cache.tasks.get(&ObjectKey::new("default", "t")).unwrap();
-        // The agents of `racks` report no abilities, so place a shape that requires none.
+        // The agents of `racks` have no namespace users, so place a shape that requires none.
         let plain = cache.tasks.get(&ObjectKey::new("default", "g1")).unwrap();
         let query = PlacementRequest {
             failures: cache.failures_of(task),
