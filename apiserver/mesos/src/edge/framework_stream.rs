@@ -150,18 +150,18 @@ impl FrameworkStream {
                 return self.ended.cancel();
             }
             SessionEffect::Close => return self.ended.cancel(),
-            SessionEffect::RemoveUpdates { task, uuids } => SessionWrite::Dequeue(Dequeue {
+            SessionEffect::RemoveUpdate { task, uuid } => SessionWrite::Dequeue(Dequeue {
                 task,
                 list: "updates",
                 field: "uuid",
-                values: uuids,
+                value: uuid,
                 _pending: self.pending_removals.token(),
             }),
             SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue(Dequeue {
                 task,
                 list: "outbox",
                 field: "id",
-                values: vec![message_id],
+                value: message_id,
                 _pending: self.pending_removals.token(),
             }),
             SessionEffect::Kill(task) => SessionWrite::Kill(task),

@@ -14,14 +14,14 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 const JSON: &str = "application/json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// The removal of the first items of `list` in a task's status, provided that their `field`
-/// still has these `values`.
+/// The removal of the first item of `list` in a task's status, provided that the item's `field`
+/// still equals `value`.
 #[derive(Debug)]
 pub(crate) struct Dequeue {
     pub(crate) task: String,
     pub(crate) list: &'static str,
     pub(crate) field: &'static str,
-    pub(crate) values: Vec<String>,
+    pub(crate) value: String,
     /// Dropped once the removal has been stored, or has failed.
     pub(crate) _pending: TaskTrackerToken,
 }
@@ -29,14 +29,10 @@ pub(crate) struct Dequeue {
 impl Dequeue {
     fn patch(&self) -> Value {
         let first = format!("/status/{}/0", self.list);
-        let field = format!("{first}/{}", self.field);
-        let steps = |value: &String| {
-            [
-                json!({"op": "test", "path": field, "value": value}),
-                json!({"op": "remove", "path": first}),
-            ]
-        };
-        self.values.iter().flat_map(steps).collect()
+        json!([
+            {"op": "test", "path": format!("{first}/{}", self.field), "value": self.value},
+            {"op": "remove", "path": first},
+        ])
     }
 }
 
@@ -96,7 +92,7 @@ impl SubresourceClient {
     /// Applies one removal.
     ///
     /// # Errors
-    /// 404 if the task no longer exists, 422 if it starts with other items.
+    /// 404 if the task no longer exists, 422 if the first item is a different one.
     pub(crate) async fn dequeue(&self, removal: &Dequeue) -> Result<(), Error> {
         let path = format!("tasks/{}/status", removal.task);
         let sent = self

@@ -37,12 +37,12 @@ const RESEND_MAX_MS: u64 = 600_000;
 pub(crate) enum SessionEffect {
     /// Send this event on the stream.
     Send(Value),
-    /// Remove the oldest status updates from a task, because they are acknowledged.
-    RemoveUpdates {
+    /// Remove the oldest status update from a task, because it is acknowledged.
+    RemoveUpdate {
         /// Name of the Task.
         task: String,
-        /// The uuids of the updates, oldest first.
-        uuids: Vec<String>,
+        /// The uuid of the update.
+        uuid: String,
     },
     /// Remove an executor message from the outbox, because it has been sent.
     Delivered {

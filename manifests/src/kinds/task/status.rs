@@ -117,7 +117,7 @@ pub struct TaskStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<Process>,
     /// For a task of a Mesos framework: the status updates (`TaskStatus`) that the framework has
-    /// not acknowledged yet, oldest first. Acknowledged ones may stay for about 20 s: see the
+    /// not acknowledged yet, oldest first. The last acknowledged one may stay for about 20 s: see the
     /// framework's `status.acknowledgedRevision`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "crate::schema::any_objects")]

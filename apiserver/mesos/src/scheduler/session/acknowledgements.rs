@@ -3,10 +3,11 @@
 //! The plain way is to remove each update from its task, which doubles the writes of a short task. But
 //! frameworks acknowledge updates in about the order in which the tasks were written. So the session
 //! keeps acknowledgements in memory, and records one revision in the Framework that stands for them. If
-//! the server stops before that, the next one repeats those updates, in their order.
+//! the server stops before that, the next one repeats those updates.
 //!
-//! Acknowledged updates are removed from their task later, all in one write. Often the task's next write
-//! or its deletion comes first, and saves that write.
+//! An acknowledged update is removed from its task later. Often the task's next write or its deletion
+//! comes first, and saves that write. But an update with a successor is removed before that is sent, so
+//! that no server repeats it after the later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,13 +40,13 @@ pub(super) struct AcknowledgementState {
     pub(super) is_listing: bool,
     /// The revisions of the tasks that have an unacknowledged update.
     open_revisions: BTreeSet<u64>,
-    by_task: BTreeMap<String, AcknowledgedUpdates>,
+    by_task: BTreeMap<String, AcknowledgedUpdate>,
 }
 
-/// The oldest updates of a task, which are acknowledged and not yet removed.
-#[derive(Debug, Default)]
-struct AcknowledgedUpdates {
-    uuids: Vec<String>,
+/// The oldest update of a task, if it is acknowledged and not yet removed.
+#[derive(Debug)]
+struct AcknowledgedUpdate {
+    uuid: String,
     /// The task's revision.
     revision: u64,
     /// When the delay of the removal starts.
@@ -54,37 +55,45 @@ struct AcknowledgedUpdates {
     retry_ms: Option<u64>,
 }
 
-impl AcknowledgedUpdates {
+impl AcknowledgedUpdate {
     fn request_removal(&mut self, task: &str, now_ms: u64) -> SessionEffect {
         self.retry_ms = Some(now_ms + REMOVAL_RETRY_MS);
-        SessionEffect::RemoveUpdates {
+        SessionEffect::RemoveUpdate {
             task: task.to_owned(),
-            uuids: self.uuids.clone(),
+            uuid: self.uuid.clone(),
         }
     }
 }
 
 impl AcknowledgementState {
-    /// Forgets a version of a task. Returns the uuids of its acknowledged updates.
-    pub(super) fn forget(&mut self, name: &str, task: &SessionTask) -> Vec<String> {
+    /// Forgets a version of a task. Returns the uuid of its acknowledged update.
+    pub(super) fn forget(&mut self, name: &str, task: &SessionTask) -> Option<String> {
         self.open_revisions.remove(&task.revision);
-        self.by_task.remove(name).unwrap_or_default().uuids
+        Some(self.by_task.remove(name)?.uuid)
     }
 
-    /// Moves the oldest open update of a task to its acknowledged ones.
+    /// Marks the oldest update of a task, which must be open.
     pub(super) fn acknowledge_oldest(&mut self, name: &str, task: &mut SessionTask, now_ms: u64) {
         let update = task.updates.remove(0);
         if task.updates.is_empty() {
             self.open_revisions.remove(&task.revision);
         }
-        let acknowledged = self.by_task.entry(name.to_owned()).or_default();
-        acknowledged.uuids.push(update.uuid.unwrap_or_default());
-        acknowledged.revision = task.revision;
-        acknowledged.since_ms = now_ms;
+        let acknowledged = AcknowledgedUpdate {
+            uuid: update.uuid.unwrap_or_default(),
+            revision: task.revision,
+            since_ms: now_ms,
+            retry_ms: None,
+        };
+        self.by_task.insert(name.to_owned(), acknowledged);
     }
 
-    /// Returns the removal that cannot wait. The agent of an executor sees only the task, and passes an
-    /// acknowledgement on when its update is gone.
+    /// Whether the task still has an update that is acknowledged.
+    pub(super) fn awaits_removal(&self, name: &str) -> bool {
+        self.by_task.contains_key(name)
+    }
+
+    /// Returns the removal that cannot wait, because the next update waits for it. So does the agent of
+    /// an executor, which sees only the task, and passes an acknowledgement on when its update is gone.
     pub(super) fn urgent_removal(
         &mut self,
         name: &str,
@@ -92,7 +101,8 @@ impl AcknowledgementState {
         now_ms: u64,
     ) -> Option<SessionEffect> {
         let acknowledged = self.by_task.get_mut(name)?;
-        if !task.has_executor || acknowledged.retry_ms.is_some() {
+        let is_awaited = task.has_executor || !task.updates.is_empty();
+        if !is_awaited || acknowledged.retry_ms.is_some() {
             return None;
         }
         Some(acknowledged.request_removal(name, now_ms))
@@ -115,11 +125,10 @@ impl SchedulerSession {
             state.open_revisions.insert(known.revision);
         }
 
-        while let Some(oldest) = known.updates.first() {
-            let uuid = oldest.uuid.clone().unwrap_or_default();
-            if known.revision > state.stored && !acknowledged.contains(&uuid) {
-                break;
-            }
+        if let Some(oldest) = known.updates.first()
+            && (known.revision <= state.stored
+                || acknowledged.is_some() && oldest.uuid == acknowledged)
+        {
             state.acknowledge_oldest(name, known, now_ms);
         }
     }
@@ -138,7 +147,8 @@ impl SchedulerSession {
             return Vec::new();
         };
         let oldest = task.updates.first();
-        if oldest.and_then(|update| update.uuid.as_deref()) != Some(uuid) {
+        let is_oldest = oldest.and_then(|update| update.uuid.as_deref()) == Some(uuid);
+        if !is_oldest || self.acknowledgements.awaits_removal(&name) {
             return Vec::new();
         }
 
@@ -159,7 +169,7 @@ impl SchedulerSession {
         }
         let first_open = state.open_revisions.first();
         let reached = first_open.map_or(state.newest, |first| first.saturating_sub(1));
-        let mut revisions = state.by_task.values().map(|updates| updates.revision);
+        let mut revisions = state.by_task.values().map(|update| update.revision);
         let is_useful = revisions.any(|revision| state.stored < revision && revision <= reached);
         is_useful.then_some(reached)
     }
@@ -175,18 +185,18 @@ impl SchedulerSession {
         let last = self.last_acknowledged;
         let is_busy = last.is_some_and(|(_, at_ms)| now_ms < at_ms + REMOVAL_DELAY_MS);
         let stored = self.acknowledgements.stored;
-        let due_ms = |updates: &AcknowledgedUpdates| {
-            let delay_ms = if is_busy && updates.revision <= stored {
+        let due_ms = |update: &AcknowledgedUpdate| {
+            let delay_ms = if is_busy && update.revision <= stored {
                 BUSY_REMOVAL_DELAY_MS
             } else {
                 REMOVAL_DELAY_MS
             };
-            updates.retry_ms.unwrap_or(updates.since_ms + delay_ms)
+            update.retry_ms.unwrap_or(update.since_ms + delay_ms)
         };
         let all = self.acknowledgements.by_task.iter_mut();
-        all.filter(|(_, updates)| due_ms(updates) <= now_ms)
+        all.filter(|(_, update)| due_ms(update) <= now_ms)
             .take(REMOVALS_MAX)
-            .map(|(name, updates)| updates.request_removal(name, now_ms))
+            .map(|(name, update)| update.request_removal(name, now_ms))
             .collect()
     }
 
@@ -194,12 +204,12 @@ impl SchedulerSession {
     /// then, so the newest come first: the revision does not stand for them.
     pub(crate) fn take_final_removals(&mut self) -> Vec<SessionEffect> {
         let mut all = Vec::from_iter(std::mem::take(&mut self.acknowledgements.by_task));
-        all.sort_by_key(|(_, updates)| std::cmp::Reverse(updates.revision));
+        all.sort_by_key(|(_, update)| std::cmp::Reverse(update.revision));
         all.into_iter()
             .take(REMOVALS_MAX)
-            .map(|(task, updates)| SessionEffect::RemoveUpdates {
+            .map(|(task, update)| SessionEffect::RemoveUpdate {
                 task,
-                uuids: updates.uuids,
+                uuid: update.uuid,
             })
             .collect()
     }

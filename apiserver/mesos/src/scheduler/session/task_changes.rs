@@ -143,9 +143,9 @@ impl SchedulerSession {
     }
 
     /// Sends the task's oldest unacknowledged status update. Does nothing if that update was
-    /// already sent and its resend is not due yet.
+    /// already sent and its resend is not due yet, or the previous one is not removed yet.
     pub(super) fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
-        if self.holds_updates {
+        if self.holds_updates || self.acknowledgements.awaits_removal(name) {
             return None;
         }
         let task = self.tasks.get_mut(name)?;
@@ -165,7 +165,7 @@ impl SchedulerSession {
         let Some(status) = sent else {
             // The framework does not support this state.
             self.acknowledgements.acknowledge_oldest(name, task, now_ms);
-            return self.next_update(name, now_ms);
+            return None;
         };
         Some(SessionEffect::Send(events::update(status)))
     }

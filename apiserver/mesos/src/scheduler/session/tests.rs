@@ -49,7 +49,7 @@ fn describe(out: impl IntoIterator<Item = SessionEffect>) -> Vec<String> {
                 };
                 format!("{} {state}{uuid}", event["type"].as_str().unwrap())
             }
-            other @ (SessionEffect::RemoveUpdates { .. }
+            other @ (SessionEffect::RemoveUpdate { .. }
             | SessionEffect::Delivered { .. }
             | SessionEffect::Kill(_)
             | SessionEffect::MarkConnected(_)
@@ -152,17 +152,18 @@ fn updates_wait_for_the_first_offers() {
 fn updates_with_unsupported_states_are_acknowledged_automatically() {
     let mut session = session();
     let killed = task("Killed", &[("TASK_KILLING", A), ("TASK_KILLED", B)]);
+    assert_eq!(session.on_task(&killed, 0), [removal(A)]);
+    let killed = task("Killed", &[("TASK_KILLED", B)]);
     assert_eq!(
         describe(session.on_task(&killed, 0)),
         ["UPDATE TASK_KILLED!"]
     );
-    assert_eq!(session.take_final_removals(), [removal(A)]);
 }
 
 fn removal(uuid: &str) -> SessionEffect {
-    SessionEffect::RemoveUpdates {
+    SessionEffect::RemoveUpdate {
         task: "f.t".to_owned(),
-        uuids: vec![uuid.to_owned()],
+        uuid: uuid.to_owned(),
     }
 }
 

@@ -76,12 +76,6 @@ async fn one_batch_removes_updates_in_order() {
 }
 
 #[tokio::test]
-async fn a_removal_takes_all_its_updates_or_none() {
-    let left = acknowledge(&[("a", "1,2"), ("b", "1,unknown")]).await;
-    assert_eq!(left, [json!([]), json!([{"uuid": "1"}, {"uuid": "2"}])]);
-}
-
-#[tokio::test]
 async fn invalid_acknowledgements_do_not_fail_the_others() {
     let left = acknowledge(&[("a", "1"), ("gone", "1"), ("b", "unknown"), ("b", "1")]).await;
     assert_eq!(left, [json!([{"uuid": "2"}]), json!([{"uuid": "2"}])]);
@@ -101,12 +95,12 @@ async fn a_batch_waits_for_more_removals_until_it_is_full() {
     }
 }
 
-fn removal(task: &str, uuids: &str) -> Dequeue {
+fn removal(task: &str, uuid: &str) -> Dequeue {
     Dequeue {
         task: task.to_owned(),
         list: "updates",
         field: "uuid",
-        values: uuids.split(',').map(str::to_owned).collect(),
+        value: uuid.to_owned(),
         _pending: TaskTracker::new().token(),
     }
 }

@@ -21,7 +21,7 @@ struct AcknowledgementModel {
     received: Vec<(String, u32)>,
     /// The last update of each task that the framework has acknowledged.
     acknowledged: BTreeMap<String, u32>,
-    /// The last update of each task that this session has sent.
+    /// The last update of each task that any session has sent.
     sent: BTreeMap<String, u32>,
     /// Whether a server has crashed, so that an update may be repeated.
     has_crashed: bool,
@@ -53,7 +53,6 @@ impl AcknowledgementModel {
         self.session =
             SchedulerSession::new("s", &FrameworkInfo::default()).with_acknowledged(self.recorded);
         self.received.clear();
-        self.sent.clear();
         self.watch = self.tasks.keys().map(|name| self.object(name)).collect();
         self.session.start_task_list();
         self.session.release_updates(self.now_ms);
@@ -114,8 +113,8 @@ impl AcknowledgementModel {
         for effect in effects {
             if let SessionEffect::Send(event) = &effect {
                 self.receive_update(event["update"]["status"]["uuid"].as_str().unwrap());
-            } else if let SessionEffect::RemoveUpdates { task, uuids } = &effect {
-                self.remove(task, uuids);
+            } else if let SessionEffect::RemoveUpdate { task, uuid } = &effect {
+                self.remove(task, uuid);
             }
         }
     }
@@ -158,11 +157,13 @@ impl AcknowledgementModel {
         self.receive(removals);
     }
 
-    fn remove(&mut self, name: &str, uuids: &[String]) {
+    fn remove(&mut self, name: &str, uuid: &str) {
         let queued = &mut self.tasks.get_mut(name).unwrap().1;
-        let stored = Vec::from_iter(queued.iter().map(|number| format!("{name}:{number}")));
-        if stored.starts_with(uuids) {
-            queued.drain(..uuids.len());
+        if queued
+            .first()
+            .is_some_and(|number| format!("{name}:{number}") == uuid)
+        {
+            queued.remove(0);
             self.removal_count += 1;
             self.publish(name);
         }
@@ -199,17 +200,17 @@ impl AcknowledgementModel {
 }
 
 #[test]
-fn a_short_task_is_rewritten_once_and_late() {
+fn the_last_update_of_a_task_is_removed_late() {
     let mut model = AcknowledgementModel::new();
     for name in ["a", "b", "c"] {
         model.report(name, 2, true);
     }
     model.finish(true, 10);
-    assert_eq!((model.removal_count, model.recorded), (0, 3));
+    assert_eq!((model.removal_count, model.recorded), (3, 6));
     model.subscribe();
     assert!(model.received.is_empty());
     model.finish(true, 50);
-    assert_eq!(model.removal_count, 3);
+    assert_eq!(model.removal_count, 6);
     assert!(model.is_trimmed());
 }
 
@@ -258,6 +259,7 @@ fn an_ignored_update_delays_no_other_task() {
     model.report("b", 2, true);
     while model.deliver() {}
     model.acknowledge(1);
+    model.deliver();
     assert_eq!(model.received[1], ("b".to_owned(), 2));
     model.acknowledge(1);
     model.now_ms += REMOVAL_DELAY_MS;
@@ -267,7 +269,7 @@ fn an_ignored_update_delays_no_other_task() {
 }
 
 #[test]
-fn no_update_is_lost_at_a_change_of_server() {
+fn no_update_is_lost_or_reordered_at_a_change_of_server() {
     for seed in 0..300_u64 {
         let mut state = seed;
         let mut draw = |bound: usize| {
