@@ -2,16 +2,14 @@
 //! is being drained.
 //!
 //! The eviction is recorded on the run and not in the spec, so that `spec.killed` reflects only the
-//! user's intent. An agent stops any run that was started from an outdated spec, and an eviction
-//! makes the run look outdated. The evicted run does not count against `retry.maxAttempts`, and the
-//! next run starts without backoff (`manifests::lifecycle`).
+//! user's intent. The agent stops the run that `status.eviction` names. The evicted run does not count
+//! against `retry.maxAttempts`, and the next run starts without backoff (`manifests::lifecycle`).
 
 mod booked;
 
 use std::sync::Arc;
 
 use manifests::bundle::TransactionOperation;
-use manifests::lifecycle::EVICTED;
 use serde_json::json;
 
 pub(crate) use self::booked::reservable_at_start;
@@ -86,13 +84,7 @@ pub fn evict(
             txn::patch_status("tasks", &task.key, status),
         ];
     }
-    let mut process = json!({ "digest": EVICTED });
-    if !task.has_process_status {
-        // The run was started by a release before e71228b, which did not record its charged
-        // resources.
-        process["resources"] = json!(task.charged_resources().to_list());
-    }
-    let status = json!({ "process": process, "eviction": eviction });
+    let status = json!({ "eviction": eviction });
     let body = json!({ "metadata": txn::task_preconditions(task), "status": status });
     vec![txn::patch_status("tasks", &task.key, body)]
 }

@@ -4,6 +4,8 @@ mod changes;
 mod end;
 mod evicted;
 mod lost;
+#[doc(hidden)]
+pub mod migrations;
 mod process;
 mod progress;
 mod retry;
@@ -19,7 +21,7 @@ pub use end::{
     terminal_conditions,
 };
 #[doc(hidden)]
-pub use evicted::{EVICTED, is_evicted};
+pub use evicted::is_evicted;
 #[doc(hidden)]
 pub use lost::{AGENT_LOST, MOST_AGENTS_SILENT, UnreachableTimeout, retry_count_start};
 #[doc(hidden)]

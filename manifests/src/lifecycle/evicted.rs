@@ -1,20 +1,16 @@
 //! Eviction: stopping a healthy run because its resources are needed or its agent is being drained.
 //!
-//! The controllers set the run's digest to [`EVICTED`]. Every agent stops a run whose digest
-//! differs from that of its spec, so this also works with agents of releases before 704c36d.
-//! `spec.killed` is left to users, and is final whether it is set before or after the eviction.
+//! The controllers set `status.eviction`, and the agent stops the run that it names. `spec.killed` is
+//! left to users, and is final whether it is set before or after the eviction.
 
 use super::{KILL_REQUESTED, TaskState};
 use crate::kinds::{TaskSpec, TaskStatus};
 
-/// The digest of a run that is being evicted. No spec has this digest.
-pub const EVICTED: &str = "evicted";
-
-/// Returns true if the run is being evicted or was evicted. A spec change cancels the eviction.
+/// Returns true if the current or last run is being evicted or was evicted.
 #[must_use]
 pub fn is_evicted(status: &TaskStatus) -> bool {
-    let process = status.process.as_ref();
-    process.is_some_and(|process| process.digest == EVICTED)
+    let eviction = status.eviction.as_ref();
+    eviction.is_some_and(|eviction| eviction.attempt == status.attempt)
 }
 
 /// Returns true if the run ended because of an eviction, and not on its own or on a user's request.
@@ -34,6 +30,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::kinds::Eviction;
     use crate::lifecycle::{is_outdated, process_at_bind, retry_count_start, should_retry};
 
     fn read(spec: &Value, status: &Value) -> (TaskSpec, TaskStatus) {
@@ -43,9 +40,12 @@ mod tests {
         let mut status: TaskStatus = serde_json::from_value(status.clone()).unwrap();
         let spec: TaskSpec = serde_json::from_value(all).unwrap();
         let mut process = process_at_bind(&spec, &status);
-        process.digest = EVICTED.to_owned();
         process.since = 1;
         status.process = Some(process);
+        status.eviction = Some(Eviction {
+            attempt: status.attempt,
+            ..Eviction::default()
+        });
         (spec, status)
     }
 
@@ -61,6 +61,24 @@ mod tests {
             let (spec, status) = read(&json!({}), &json!({ "state": state }));
             assert_eq!(is_outdated(&spec, &status), outdated, "{state}");
         }
+    }
+
+    #[test]
+    fn an_eviction_concerns_only_its_own_run() {
+        let (spec, mut status) = read(&json!({}), &json!({ "state": "Running" }));
+        status.attempt += 1;
+        assert!(!is_evicted(&status) && !is_outdated(&spec, &status));
+    }
+
+    #[test]
+    fn an_evicted_task_runs_again_once_it_is_changed() {
+        let (mut spec, status) = read(
+            &json!({}),
+            &json!({"state": "Killed", "reason": "SpecChanged", "startedAt": "2026-01-01T00:00:00.000000Z"}),
+        );
+        assert_eq!(should_retry(&spec, &status, 7), None);
+        spec.command.push("more".to_owned());
+        assert_eq!(should_retry(&spec, &status, 7), Some(7));
     }
 
     #[test]

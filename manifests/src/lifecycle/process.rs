@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use serde_json::to_string;
 
-use super::{EVICTED, is_evicted};
+use super::is_evicted;
+use super::migrations::is_from_spec;
 use crate::kinds::{Process, TaskSpec, TaskStatus, Uri};
 use crate::resources::ResourceList;
 
 /// Returns `status.process` for a run that is being bound. `before` is the task's previous status.
 #[must_use]
 pub fn process_at_bind(spec: &TaskSpec, before: &TaskStatus) -> Process {
-    let digest = digest(spec);
     let since = match &before.process {
-        Some(process) if process.digest == digest || process.digest == EVICTED => process.since,
+        Some(process) if is_from_spec(process, spec) => process.since,
         Some(_) | None => before.attempt,
     };
     Process {
-        digest,
+        digest: digest(spec),
         resources: spec.resources.clone(),
         after: spec.after.clone(),
         account: spec.host_account().map(str::to_owned),
@@ -40,21 +40,20 @@ pub fn outdated_process(spec: &TaskSpec, status: &TaskStatus) -> Process {
 }
 
 /// Returns true if the current or last run was started from a different command, environment or
-/// resources than the spec now has. A run from a release before e71228b has no digest, and is never
-/// outdated. An evicted run is outdated until it ends.
+/// resources than the spec now has. An evicted run is outdated until it ends, unless it is killed.
 #[must_use]
 pub fn is_outdated(spec: &TaskSpec, status: &TaskStatus) -> bool {
-    if is_evicted(status) {
-        return status.state.is_active();
+    if is_evicted(status) && status.state.is_active() && !spec.killed {
+        return true;
     }
     let process = status.process.as_ref();
-    process.is_some_and(|process| process.digest != digest(spec))
+    process.is_some_and(|process| !is_from_spec(process, spec))
 }
 
 /// Hashes the fields that define the process. Different spellings of the same amount hash equally.
 /// A new field must not change the digest of tasks that lack it, or an upgrade would restart them
 /// all.
-fn digest(spec: &TaskSpec) -> String {
+pub(super) fn digest(spec: &TaskSpec) -> String {
     // The agent applies a change of a Pod to the containers that it concerns.
     if let Some(pod) = &spec.pod {
         return pod.uid.clone();

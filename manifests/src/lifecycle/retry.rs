@@ -30,7 +30,8 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
     if spec.mesos.is_some() || spec.pod.is_some() {
         return None;
     }
-    if ended_by_eviction(status) {
+    // A task that has also been changed runs again in any case.
+    if ended_by_eviction(status) && !is_outdated(spec, status) {
         return restarts_after_eviction(spec, status).then(|| ended_ms(status, now_ms));
     }
     // The task's `unreachable` setting or restart policy was already applied when the run was given

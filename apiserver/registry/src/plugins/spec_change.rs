@@ -57,9 +57,9 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
     let before = decode_spec(old)?;
     let now = decode_spec(object)?;
     let status = decode_status(object)?;
-    // For an evicted run, the digest no longer identifies the spec it was started from.
-    let is_changed_after_eviction =
-        lifecycle::is_evicted(&status) && lifecycle::restarting_fields().any(is_changed);
+    // The stop digest stands for the spec before this change.
+    let is_changed_after_eviction = lifecycle::migrations::has_stop_digest(&status)
+        && lifecycle::restarting_fields().any(is_changed);
     if status.state == TaskState::Pending && !is_changed_after_eviction {
         return None;
     }
@@ -71,7 +71,7 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
     let process = if revived || moves || is_changed_after_eviction {
         Some(lifecycle::outdated_process(&before, &status))
     } else if status.process.is_none() {
-        // The run was started by a release before e71228b, which did not record this.
+        // The task has ended without ever being bound. A change gives it another run too.
         Some(lifecycle::process_at_bind(&before, &status))
     } else {
         None

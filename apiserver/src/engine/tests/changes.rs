@@ -243,7 +243,7 @@ async fn a_change_that_needs_a_restart_shows_in_the_status() {
     let evicted = || {
         (
             "status",
-            json!({"status": {"process": {"digest": lifecycle::EVICTED}}}),
+            json!({"status": {"eviction": {"reason": "Drained", "attempt": 0}}}),
         )
     };
     let table = [
@@ -324,6 +324,14 @@ async fn a_change_that_needs_a_restart_shows_in_the_status() {
         let charged = status.process.unwrap().resources.exact().unwrap();
         assert_eq!(charged.to_string(), "cpus 1", "{what}");
     }
+}
+
+#[tokio::test]
+async fn an_eviction_reaches_an_agent_that_lacks_the_ability() {
+    let fixture = cluster().await;
+    let eviction = json!({"status": {"eviction": {"reason": "Drained", "attempt": 0}}});
+    let (_, status) = changed(&fixture, &[("status", eviction)]).await;
+    assert!(lifecycle::migrations::has_stop_digest(&status));
 }
 
 #[tokio::test]

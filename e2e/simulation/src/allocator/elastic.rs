@@ -263,7 +263,7 @@ impl ElasticHistory {
             }
             let status = if task["spec"]["killed"] == true {
                 json!({"state": "Killed", "reason": "KillRequested"})
-            } else if task["status"]["process"]["digest"] == manifests::lifecycle::EVICTED {
+            } else if task["status"]["eviction"].is_object() {
                 json!({"state": "Killed", "reason": "SpecChanged"})
             } else if state(task) != TaskState::Running {
                 json!({"state": "Running"})

@@ -8,7 +8,7 @@
 //! `stoa-e2e allocation` runs these, and prints the seed of a failure. `cargo test` runs the first
 //! 6 seeds. The system tier continues up to 100, or runs `STOA_SEEDS=FROM..TO`.
 
-use manifests::lifecycle::{EVICTED, TaskState};
+use manifests::lifecycle::TaskState;
 use serde_json::json;
 
 use super::problem::{Error, ScenarioProblem};
@@ -219,7 +219,7 @@ fn stop_requested_tasks(simulation: &mut ControllerSimulation) -> Result<(), Sce
     let should_stop = |task: &&serde_json::Value| {
         let stops = task["spec"]["killed"] == true
             || !task["metadata"]["deletionTimestamp"].is_null()
-            || task["status"]["process"]["digest"] == EVICTED;
+            || task["status"]["eviction"].is_object();
         stops && matches!(state(task), TaskState::Staging | TaskState::Running)
     };
     let tasks: Vec<_> = simulation

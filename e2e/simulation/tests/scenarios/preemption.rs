@@ -2,7 +2,7 @@
 
 use controllers::model::ObjectKey;
 use manifests::kinds::PREEMPTION_COST_ANNOTATION;
-use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
+use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
 use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
@@ -84,7 +84,7 @@ impl PreemptionFixture {
 }
 
 fn should_stop(task: &Value) -> bool {
-    task["status"]["state"] == "Running" && task["status"]["process"]["digest"] == EVICTED
+    task["status"]["state"] == "Running" && task["status"]["eviction"].is_object()
 }
 
 /// Checks the victims for `urgent`, which requests two CPUs at priority 9, after the `before` tasks

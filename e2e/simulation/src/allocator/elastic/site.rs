@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use controllers::model::ObjectKey;
-use manifests::lifecycle::EVICTED;
 use provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
 use serde_json::Value;
 
@@ -279,7 +278,7 @@ impl SimulatedSite {
             .filter(|task| task["spec"]["agent"] == agent && state(task).is_active());
         // Nothing else can stop an evicted task on an agent that is unreachable.
         let is_evicted = |task: &&Value| {
-            task["status"]["process"]["digest"] == EVICTED && self.silenced.contains_key(agent)
+            task["status"]["eviction"].is_object() && self.silenced.contains_key(agent)
         };
         match tasks.find(|task| !is_evicted(task) && !self.has_ended(agent)) {
             Some(task) => Err(format!(

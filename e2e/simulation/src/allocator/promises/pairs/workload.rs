@@ -4,7 +4,7 @@
 //! Reservation on one agent, or a task of a framework.
 
 use controllers::txn;
-use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
+use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
 
 use super::PairKind;
@@ -282,7 +282,7 @@ impl PairWorkload {
         unit: &WorkloadUnit,
     ) -> PromiseResult<UnitPhase> {
         let is_evicted = |it: &Value| {
-            it["status"]["process"]["digest"] == EVICTED
+            it["status"]["eviction"].is_object()
                 || it["spec"]["killed"] == true
                 || it["status"]["phase"]
                     .as_str()

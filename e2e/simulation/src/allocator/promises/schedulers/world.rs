@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::ListWatchUpdate;
 use controllers::event::Event;
 use controllers::txn;
-use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
 use super::library::LibraryScheduler;
@@ -248,7 +248,7 @@ impl<'a> SchedulerWorld<'a> {
         }
 
         let is_killed = task["spec"]["killed"] == true;
-        let is_evicted = is_killed || task["status"]["process"]["digest"] == EVICTED;
+        let is_evicted = is_killed || task["status"]["eviction"].is_object();
         let end = self.ends.get(name);
         let is_stopping = end.is_some_and(|(_, status)| status["state"] == "Killed");
         if state(task) == TaskState::Running && is_evicted && !is_stopping {
