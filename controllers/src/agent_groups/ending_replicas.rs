@@ -32,7 +32,9 @@ impl<'a> EndingReplicas<'a> {
         let all: Vec<_> = all.collect();
         let mut lacking: BTreeMap<Option<ObjectKey>, UnixMillis> = BTreeMap::new();
         for task in &all {
-            let from = successors_from(cache, task);
+            let Some(from) = successors_from(cache, task) else {
+                continue;
+            };
             let first = lacking.entry(task.workload()).or_insert(from);
             *first = from.min(*first);
         }
@@ -59,20 +61,9 @@ impl<'a> EndingReplicas<'a> {
 }
 
 /// Returns the earliest creation time that a successor of this replica can have.
-fn successors_from(cache: &ObjectCache, replica: &CachedTask) -> UnixMillis {
-    let agent = replica
-        .agent
-        .as_ref()
-        .and_then(|name| cache.agents.get(name));
-    if let Some(agent) = agent
-        && let Some(noticed_at) = agent.noticed_at()
-    {
-        return noticed_at.saturating_sub(SUCCESSOR_MARGIN);
-    }
-    // A server of an earlier release stored the notice without its time. It came after the replica's
-    // creation, because nothing is placed on an ending host. Any newer replica may be a successor, so
-    // that no host is started in vain.
-    replica.meta.created_at + Span::from_ms(1)
+fn successors_from(cache: &ObjectCache, replica: &CachedTask) -> Option<UnixMillis> {
+    let agent = cache.agents.get(replica.agent.as_ref()?)?;
+    Some(agent.noticed_at()?.saturating_sub(SUCCESSOR_MARGIN))
 }
 
 /// Whether the task waits, or runs on a host that has no notice.
@@ -103,13 +94,8 @@ mod tests {
 
     #[test]
     fn only_a_replica_that_is_newer_than_the_notice_is_a_successor() {
-        let noticed = Some("1970-01-01T00:00:40Z");
-        for (noticed_at, created_ms, lacking) in [
-            (noticed, 20_000, 1),
-            (noticed, 40_000, 0),
-            (None, 10_000, 1),
-            (None, 20_000, 0),
-        ] {
+        let noticed_at = "1970-01-01T00:00:40Z";
+        for (created_ms, lacking) in [(20_000, 1), (40_000, 0)] {
             let host = json!({"endsAt": "1970-01-01T01:00:00Z", "noticedAt": noticed_at});
             let agent = json!({
                 "metadata": {"name": "ending", "uid": "ending"},

@@ -89,8 +89,7 @@ pub struct CachedTask {
     pub reservation: Option<ObjectKey>,
     /// For a run with several sources: the reserved part of its resources.
     pub reserved: super::ReservedParts,
-    /// The pool that is charged. `None` means the framework's default pool. It is `None` while the
-    /// task is pending, or if a Stoa release up to cc235a3 bound the task to its agent.
+    /// The pool that is charged. `None` means the framework's default pool, as for a pending task.
     pub pool: Option<ObjectName>,
     /// Lifecycle state.
     pub state: TaskState,

@@ -66,8 +66,7 @@ impl Reconciler for ClaimReconciler {
                 let text = format!("the claim is bound to the PersistentVolume {name}");
                 let bound = last_message.map(|_| event(claim, "Bound", text));
                 result.records.extend(bound);
-                restored::record_claim(cache, name)
-                    .unwrap_or_else(|| expansion::operations(cache, claim, now))
+                expansion::operations(cache, claim, now)
             } else if let Some(operations) = self.bind(cache, claim) {
                 operations
             } else {

@@ -104,7 +104,7 @@ impl Reconciler for FrameworkReconciler {
             // The leader missed events while suspended, so restart the timeouts as a new leader
             // would.
             for seen in self.observations.values_mut() {
-                (seen.at, seen.changed) = (now, false);
+                seen.at = now;
             }
         }
         while let Some(key) = self.timers.pop_due(now) {
@@ -176,10 +176,8 @@ impl FrameworkReconciler {
             old.status.connection != new.status.connection
                 || old.status.scheduler_lost_at != new.status.scheduler_lost_at
         }) {
-            let changed = old.is_some();
-            let at = now;
             self.observations
-                .insert(key.clone(), ConnectionObservation { at, changed });
+                .insert(key.clone(), ConnectionObservation { at: now });
         }
         let switches =
             |framework: &CachedFramework| (framework.demand.suppressed, framework.demand.revived);

@@ -95,12 +95,7 @@ impl AgentLivenessReconciler {
             } else {
                 // Only a silent agent needs the lookup.
                 let used = silent && cache.tasks_on(&agent.name).next().is_some();
-                let next = transition(agent.phase, heartbeat.is_some(), silent, used);
-                // Earlier releases could make an agent Ready and leave these conditions.
-                let needs_repair = agent.phase == AgentPhase::Ready
-                    && heartbeat.is_some()
-                    && agent.conditions.iter().any(is_about_loss);
-                next.or(needs_repair.then_some(AgentPhase::Ready))
+                transition(agent.phase, heartbeat.is_some(), silent, used)
             };
             if let Some(next) = next {
                 let is_withheld = next == AgentPhase::Unreachable

@@ -164,7 +164,7 @@ impl TaskSpec {
 }
 
 impl Task {
-    /// Returns [`Process::max_grace_period`]. A release up to 0.3.0 did not record it.
+    /// Returns [`Process::max_grace_period`], or `None` if the task was never bound.
     #[must_use]
     pub fn max_grace_period(&self) -> Option<Span> {
         self.status.as_ref()?.process.as_ref()?.max_grace_period

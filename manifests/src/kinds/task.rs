@@ -283,13 +283,17 @@ pub struct TaskSpec {
 }
 
 impl Task {
-    /// Returns the time limit of the current run, besides a Pod's own deadline. A release up to 0.2.0
-    /// did not record it at the binding.
+    /// Returns the time limit of the current run, or else of the next one, besides a Pod's own deadline.
     #[must_use]
     pub fn run_time_limit(&self) -> Option<Span> {
-        let status = self.status.as_ref().filter(|it| it.state.is_active());
-        let recorded = status.and_then(|it| it.process.as_ref()?.max_run_time);
-        recorded.or(self.spec.max_run_time)
+        let active = self
+            .status
+            .as_ref()
+            .filter(|status| status.state.is_active());
+        match active.and_then(|status| status.process.as_ref()) {
+            Some(run) => run.max_run_time,
+            None => self.spec.max_run_time,
+        }
     }
 
     /// Returns the time that orders the task in its queue, in Unix microseconds: `status.queuedAt`,

@@ -1,9 +1,7 @@
 //! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
 use manifests::codec;
-use manifests::kinds::{
-    GROUP, ReservationSpec, ReservationStatus, ResourcePoolSpec, VOLUME_FINALIZER, VolumePhase,
-};
+use manifests::kinds::{GROUP, ReservationSpec, ResourcePoolSpec, VOLUME_FINALIZER, VolumePhase};
 use manifests::restore::CLAIM_ANNOTATION;
 use manifests::storage::VOLUME_NAMESPACE;
 use objects::registry::ResourceDescriptor;
@@ -116,7 +114,7 @@ pub(super) const POOL: ResourceStrategy = ResourceStrategy {
 /// Whether a new Volume is a claim's, which only the server creates. A backup tool has then restored the
 /// object without its data, and the agent must not create it empty.
 fn is_copy_of_claims_volume(volume: &Value) -> bool {
-    // A release up to 0.2.0 did not write the annotation.
+    // The object comes from outside the cluster, and may lack the annotation. Its name still tells.
     let uid = metadata::text(volume, "name").strip_prefix("pvc-");
     metadata::text(volume, "namespace") == VOLUME_NAMESPACE
         && volume["spec"]["csi"].is_null()
@@ -127,9 +125,6 @@ fn is_copy_of_claims_volume(volume: &Value) -> bool {
 /// Rejects the changes by which a reservation with a start would take more than it was confirmed for.
 /// Tasks and other reservations have been placed around that. The controllers decide on an extension.
 fn check_period(object: &Value, old: &Value) -> Vec<StatusCause> {
-    // A leader of 0.3.0 records no end, and would apply an extension unchecked.
-    let status = codec::from_value::<ReservationStatus>(&old["status"]).ok();
-    let is_unchecked = status.is_some_and(|it| it.phase.is_some() && it.ends_at.is_none());
     let [new, old] = [object, old].map(|it| codec::from_value::<ReservationSpec>(&it["spec"]).ok());
     let Some((new, old)) = new.zip(old) else {
         return Vec::new();
@@ -137,20 +132,16 @@ fn check_period(object: &Value, old: &Value) -> Vec<StatusCause> {
     if new.starts_at.is_none() && old.starts_at.is_none() {
         return Vec::new();
     }
-    let is_extended = (old.expires_at.as_ref())
-        .is_some_and(|old| new.expires_at.as_ref().is_none_or(|new| new > old));
     let is_resized = new.resources.exact().ok() != old.resources.exact().ok();
     let fixed = "may not be changed in a reservation with a start; create another instead";
-    let early = "may not be extended before the leader has set status.endsAt; try again";
     let changes = [
-        ("spec.startsAt", new.starts_at != old.starts_at, fixed),
-        ("spec.resources", is_resized, fixed),
-        ("spec.exclusive", new.exclusive != old.exclusive, fixed),
-        ("spec.expiresAt", is_extended && is_unchecked, early),
+        ("spec.startsAt", new.starts_at != old.starts_at),
+        ("spec.resources", is_resized),
+        ("spec.exclusive", new.exclusive != old.exclusive),
     ];
-    let causes = changes.into_iter().filter(|(_, is_changed, _)| *is_changed);
+    let causes = changes.into_iter().filter(|(_, is_changed)| *is_changed);
     causes
-        .map(|(field, _, text)| StatusCause::forbidden(field, text))
+        .map(|(field, _)| StatusCause::forbidden(field, fixed))
         .collect()
 }
 

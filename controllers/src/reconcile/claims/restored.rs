@@ -1,31 +1,14 @@
-//! What a claim needs to get its data back after a restore, and the warning if it may not.
+//! The warning for a claim that may not get its data back after a restore.
 
 use kube::ResourceExt;
-use manifests::bundle::TransactionOperation;
-use manifests::restore::{CLAIM_ANNOTATION, ClaimRecord};
-use manifests::storage::{self, BIND_COMPLETED_ANNOTATION, VOLUME_NAMESPACE};
-use serde_json::json;
+use manifests::storage::{self, BIND_COMPLETED_ANNOTATION};
 
 use super::{CachedClaim, event};
 use crate::effect::EventRecord;
-use crate::model::ObjectKey;
-use crate::object_cache::{ObjectCache, object_ref};
-use crate::txn;
+use crate::object_cache::ObjectCache;
 
 /// Velero puts it on every object that it restores.
 const VELERO_LABEL: &str = "velero.io/restore-name";
-
-/// Returns the write that records the claim of this PersistentVolume on its Volume. Only a Volume that
-/// a server up to 0.2.0 has bound needs it.
-pub(super) fn record_claim(cache: &ObjectCache, name: &str) -> Option<Vec<TransactionOperation>> {
-    let data = cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, name));
-    let data = data.filter(|data| !data.object.annotations().contains_key(CLAIM_ANNOTATION))?;
-    let record = ClaimRecord::missing_annotation(cache.persistent_volume(name)?, &data.object)?;
-    let mut metadata = txn::preconditions(&data.meta);
-    metadata["annotations"] = json!({ CLAIM_ANNOTATION: record });
-    let body = json!({ "metadata": metadata });
-    Some(vec![txn::patch_object(&object_ref(&**data), body)])
-}
 
 /// Returns the warning for an unbound claim that may have had data.
 pub(super) fn empty_volume_event(cache: &ObjectCache, claim: &CachedClaim) -> Option<EventRecord> {

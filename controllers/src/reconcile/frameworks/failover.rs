@@ -57,16 +57,9 @@ pub(super) enum FailoverAction {
 pub(super) struct ConnectionObservation {
     /// Time of the first observation.
     pub(super) at: UnixMillis,
-    /// True if the connection state changed at `at`. If false, the change happened earlier, and
-    /// only the framework's status records when.
-    pub(super) changed: bool,
 }
 
 /// Decides the failover action for a framework.
-///
-/// The leader sets the disconnect time. A server of release 0.2.0 sets it too, and its clock may be wrong.
-/// Trusting it could terminate a framework that has only just disconnected. It is therefore used
-/// only if the disconnect happened before this leader took over.
 pub(super) fn decide(
     framework: &CachedFramework,
     servers: &ServerLeases,
@@ -92,7 +85,7 @@ pub(super) fn decide(
     let absence = if framework.is_mesos {
         stream_absence(framework, servers, seen, now)
     } else {
-        lease_absence(framework, lease, seen, now)
+        lease_absence(framework, lease, now)
     };
     let since = match absence {
         Continue(since) => since,
@@ -123,7 +116,7 @@ fn stream_absence(
             let until = servers.stream_expiry(&connection.server, seen.at);
             Break(wait_until(until, now, FailoverAction::Disconnect))
         }
-        Some(connection) => disconnected_since(connection.since.as_ref(), seen, now)
+        Some(connection) => disconnected_since(connection.since.as_ref(), now)
             .map_or(Break(FailoverAction::Disconnect), Continue),
         // The server that created the framework has not recorded the stream yet, or died before it
         // could.
@@ -135,7 +128,6 @@ fn stream_absence(
 fn lease_absence(
     framework: &CachedFramework,
     lease: Option<HeldSchedulerLease>,
-    seen: ConnectionObservation,
     now: UnixMillis,
 ) -> ControlFlow<FailoverAction, UnixMillis> {
     use FailoverAction::{ClearLost, DeleteLease, MarkLost, Wait};
@@ -159,7 +151,7 @@ fn lease_absence(
         // gets as long to take the Lease.
         Some(ReleaseReason::Failed) | None if now < expiry => Wait(Some(expiry)),
         Some(ReleaseReason::Failed) | None if framework.failover_teardown => {
-            let Some(since) = disconnected_since(lost_at, seen, now) else {
+            let Some(since) = disconnected_since(lost_at, now) else {
                 return Break(MarkLost);
             };
             // A successor may have failed so quickly that an earlier loss was never cleared.
@@ -212,17 +204,11 @@ fn wait_until(at: UnixMillis, now: UnixMillis, then: FailoverAction) -> Failover
     }
 }
 
-/// Returns the disconnect time, or `None` if it is missing or of a wrong clock. The leader then stores
-/// its own, because the next leader can only trust the status.
-fn disconnected_since(
-    since: Option<&MicroTime>,
-    seen: ConnectionObservation,
-    now: UnixMillis,
-) -> Option<UnixMillis> {
+/// Returns the disconnect time, or `None` if it is missing, or from a leader whose clock was ahead. The
+/// leader then stores its own, because the next leader can only trust the status.
+fn disconnected_since(since: Option<&MicroTime>, now: UnixMillis) -> Option<UnixMillis> {
     let since = UnixMillis::checked_from_timestamp(since?.0)?;
-    let was_before = since <= now.saturating_add(RECONNECT_GRACE);
-    let is_too_old = seen.changed && since.saturating_add(RECONNECT_GRACE) < seen.at;
-    (was_before && !is_too_old).then_some(if seen.changed { seen.at } else { since })
+    (since <= now.saturating_add(RECONNECT_GRACE)).then_some(since)
 }
 
 /// Returns the write for the action. The write has a resourceVersion precondition, so it

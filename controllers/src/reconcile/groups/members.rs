@@ -102,7 +102,7 @@ fn diff_member<'a>(
             // A new task is created once this one is gone.
             (true, true) => MemberAction::AwaitName(own),
         };
-    } else if !changed && let Some(end) = deleted_member_state(group, expectations, &member) {
+    } else if !changed && let Some(end) = deleted_member_state(expectations, &member) {
         member.phase = MemberPhase::Ended(end);
     } else {
         member.action = task.map_or(MemberAction::Create, |other| {
@@ -126,24 +126,12 @@ fn is_up_to_date(group: &CachedGroup) -> bool {
 
 /// Returns the final state of a deleted member, or `None` if it was never created.
 fn deleted_member_state(
-    group: &CachedGroup,
     expectations: &GroupExpectations,
     member: &MemberDiff<'_>,
 ) -> Option<TaskState> {
-    if let Some(record) = member.record {
-        let end = expectations.final_state(&member.key).or(record.ended);
-        return Some(end.unwrap_or(TaskState::Killed));
-    }
-    // Releases before c43fded kept no member records, and created no members after the group had
-    // started.
-    let unrecorded = group.status.members.is_empty() && group.has_started();
-    let finished = group.status.phase.as_deref() == Some("Finished");
-    let end = if finished {
-        TaskState::Finished
-    } else {
-        TaskState::Killed
-    };
-    unrecorded.then_some(end)
+    let record = member.record?;
+    let end = expectations.final_state(&member.key).or(record.ended);
+    Some(end.unwrap_or(TaskState::Killed))
 }
 
 fn member_phase(task: &CachedTask) -> MemberPhase {

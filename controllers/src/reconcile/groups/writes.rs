@@ -96,9 +96,8 @@ pub(super) fn record(member: &MemberDiff<'_>) -> Option<MemberStatus> {
         MemberPhase::Ended(state) => Some(state),
         MemberPhase::Absent | MemberPhase::Pending | MemberPhase::Running => None,
     };
-    // Releases before c43fded kept no member records. Assume that a task without a record was
-    // created from the member's current spec entry, unless the task merely occupies the member's
-    // name.
+    // An entry that was removed and added back has lost its record, and may still have its task. That
+    // task becomes the member again, unless it merely occupies the name.
     let is_own =
         member.phase != MemberPhase::Absent && !matches!(member.action, MemberAction::AwaitName(_));
     let unrecorded = is_own.then(|| new_record(member));

@@ -29,33 +29,6 @@ fn new_leader_gives_every_agent_the_full_heartbeat_timeout() {
     }
 }
 
-#[test]
-fn a_ready_agent_loses_the_conditions_of_an_unreachable_one() {
-    let mut agent = kinds::Agent::new("n1", AgentSpec::default());
-    agent.status = Some(AgentStatus {
-        phase: AgentPhase::Ready,
-        conditions: vec![withheld_condition(UnixMillis::EPOCH)],
-        ..AgentStatus::default()
-    });
-    let mut cache = ObjectCache::default();
-    let listed = WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent)));
-    cache.apply(listed, UnixMillis::EPOCH);
-    let heartbeats = HeartbeatAges {
-        items: vec![HeartbeatAge {
-            agent: "n1".to_owned(),
-            age_ms: 100,
-            boot_id: "b1".to_owned(),
-        }],
-        ..HeartbeatAges::default()
-    };
-    let mut liveness = AgentLivenessReconciler::new(Span::from_secs(5));
-    liveness.apply_heartbeats(&cache, &heartbeats, UnixMillis::from_ms(9_000));
-    let conditions = &liveness.transitions.writes[0].operations[0].body["status"]["conditions"];
-    assert_eq!(conditions.as_array().unwrap().len(), 1);
-    assert_eq!(conditions[0]["type"], "Ready");
-    assert_eq!(conditions[0]["status"], "True");
-}
-
 /// Builds a cache with agent n1, whose process b1 registered and then reported its shutdown.
 fn stopped(phase: AgentPhase, since: i64) -> ObjectCache {
     let mut agent = kinds::Agent::new("n1", AgentSpec::default());

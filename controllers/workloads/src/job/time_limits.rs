@@ -12,7 +12,7 @@ use crate::object::ApiObject;
 use crate::plan::WritePlan;
 
 pub(super) fn pass_on(job: &Job, progress: &JobProgress<'_>, plan: &mut WritePlan) {
-    // The Pods that a release up to 0.3.0 created have no annotation, and need none until the Job is edited.
+    // Until the Job is edited, its Pods have the limits that they were created with.
     if job.metadata.generation <= Some(1) {
         return;
     }

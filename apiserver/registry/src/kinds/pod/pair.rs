@@ -74,16 +74,6 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
         if spec.agent.is_some() {
             new.scheduled_by_other = old.scheduled_by_other;
         }
-        // The run of an index that release 0.4.0 has bound has no recorded time limit. A later deadline
-        // would take effect without the checks of an extension.
-        if spec.agent.is_some() && !old.array {
-            new.array = false;
-            new.active_deadline = new
-                .active_deadline
-                .into_iter()
-                .chain(old.active_deadline)
-                .min();
-        }
         let gate = |own| task::gate(own, &spec.framework);
         new.gated = pod.spec.as_ref().and_then(gate).is_some();
     }

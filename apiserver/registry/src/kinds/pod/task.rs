@@ -225,7 +225,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         no_service_links: spec.enable_service_links == Some(false),
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
-        array: is_array_pod(&pod.metadata, spec),
+        array: is_array_pod(&pod.metadata),
         retry: annotations.is_retry,
         earlier_pods: annotations
             .submission

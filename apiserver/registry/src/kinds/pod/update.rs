@@ -119,7 +119,7 @@ fn check_deadline(
     };
     let deadline = spec.active_deadline_seconds;
     // An index may request more time, as a Task may. The controllers decide whether its run gets it.
-    if deadline.is_none_or(|deadline| deadline > earlier && !is_array_pod(metadata, before)) {
+    if deadline.is_none_or(|deadline| deadline > earlier && !is_array_pod(metadata)) {
         causes.invalid(
             "spec.activeDeadlineSeconds",
             deadline,

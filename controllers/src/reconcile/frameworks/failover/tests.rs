@@ -30,7 +30,6 @@ fn connection(connected: bool, duration: Span) -> Value {
 fn listed(ago: Span) -> ConnectionObservation {
     ConnectionObservation {
         at: UnixMillis::from_ms(NOW) - ago,
-        changed: false,
     }
 }
 
@@ -185,32 +184,6 @@ fn the_backoff_of_a_scheduler_grows_through_outages_in_a_row() {
     );
     assert_eq!(reconnect_s(&[(100, 160), (220, 230)]), 640);
     assert_eq!(reconnect_s(&[(100, 160), (370, 380)]), 360);
-}
-
-#[test]
-fn observed_disconnect_is_timed_by_the_leaders_clock() {
-    let seen = ConnectionObservation {
-        changed: true,
-        ..listed(Span::from_secs(9))
-    };
-    for (away_ms, expected) in [
-        (
-            14_000,
-            FailoverAction::Wait(Some(UnixMillis::from_ms(NOW + 51_000))),
-        ),
-        (900_000, FailoverAction::Disconnect),
-    ] {
-        let outcome = decide(
-            &framework(true, "60s", &connection(false, Span::from_ms(away_ms))),
-            &ServerLeases::default(),
-            None,
-            &RecoveryStatus::default(),
-            AgentContact::NotExpected,
-            seen,
-            UnixMillis::from_ms(NOW),
-        );
-        assert_eq!(outcome, expected);
-    }
 }
 
 #[test]
