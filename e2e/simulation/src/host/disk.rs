@@ -119,7 +119,7 @@ impl SimulatedHost {
                 image_bytes: bytes,
                 empty_bytes: 0,
             },
-            object: Some(Box::new(volume_record(volume))),
+            object: Box::new(volume_record(volume)),
         });
         self.disk.volumes.extend(record.map(|it| (uid.clone(), it)));
         let health = PersistentHealth::default();

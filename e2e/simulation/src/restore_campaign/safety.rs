@@ -277,8 +277,8 @@ impl RestoreChecker {
                     .insert("a new process gets its claim's data")
             }
             Some((wanted, &index)) => {
-                let object = own.disk.volumes[uid].object.as_ref();
-                let created = object.and_then(|it| it.metadata.creation_timestamp.as_ref());
+                let object = &own.disk.volumes[uid].object;
+                let created = object.metadata.creation_timestamp.as_ref();
                 let created_ms = created.map(|it| it.0.as_millisecond().unsigned_abs());
                 let uploaded_ms = hosts[index]
                     .inventory
