@@ -10,11 +10,16 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use objects::keys;
+use registry::migrations::copy::migrate_copies;
+use registry::migrations::version::VersionRecord;
 use registry::vault::Vault;
 pub use registry::vault::seal::DataKey;
+use store::KvItem;
 use store::backup::{ArchiveCorruption, RestoreError, RestoreOptions};
 pub use store::backup::{BackupSummary, RecoverError, SurvivingMember};
 
+use crate::ambient;
+use crate::migrations::directory::{self, DataVersionError};
 use crate::pki::PkiError;
 use export::NamespaceExport;
 pub use key::KeyDirs;
@@ -41,6 +46,9 @@ pub enum SnapshotError {
     /// The cluster does not respond.
     #[error(transparent)]
     Store(#[from] store::TxnError),
+    /// A later release has written the snapshot or the directory.
+    #[error(transparent)]
+    DataVersion(#[from] DataVersionError),
     /// A key cannot be read or written.
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -57,7 +65,7 @@ pub enum SnapshotError {
     WrongKey,
     /// The snapshot has no attachment.
     #[error(
-        "the snapshot contains no keys, like those of release 0.2.0: use a copy of the cluster's pki directory instead of --key-file"
+        "the snapshot contains no keys: use a copy of the cluster's pki directory instead of --key-file"
     )]
     NoKeys,
     /// The directory has no keys.
@@ -124,16 +132,47 @@ pub enum SnapshotKeySource {
     PkiDir(PathBuf),
 }
 
+struct ScannedSnapshot {
+    summary: BackupSummary,
+    attachment: Option<Bytes>,
+    version: VersionRecord,
+}
+
+/// Verifies the file, and passes its other items to `visit`. Refuses one of a later version.
+fn scan(file: &Path, mut visit: impl FnMut(KvItem)) -> Result<ScannedSnapshot, SnapshotError> {
+    let version_key = keys::data_version();
+    let mut version = VersionRecord::default();
+    let (summary, attachment) = store::backup::scan(file, |block| {
+        for item in block {
+            if item.key == version_key {
+                version = VersionRecord::decode(&item);
+            } else {
+                visit(item);
+            }
+        }
+    })?;
+    directory::check_version(file, version.version)?;
+    Ok(ScannedSnapshot {
+        summary,
+        attachment,
+        version,
+    })
+}
+
 /// Verifies the whole file and, if given, that the backup key fits. Returns a summary, and whether
 /// the file contains keys. Blocks.
 ///
 /// # Errors
-/// The file cannot be read or is corrupt, or the key does not fit.
+/// The file cannot be read, is corrupt or of a later version, or the key does not fit.
 pub fn verify(
     file: &Path,
     key_file: Option<&Path>,
 ) -> Result<(BackupSummary, bool), SnapshotError> {
-    let (summary, attachment) = store::backup::scan(file, drop)?;
+    let ScannedSnapshot {
+        summary,
+        attachment,
+        ..
+    } = scan(file, drop)?;
     if let Some(path) = key_file {
         BackupKey::read(path)?.open(attachment.as_deref())?;
     }
@@ -146,7 +185,11 @@ pub fn verify(
 /// # Errors
 /// As for [`verify`]; or the directories have a store or another CA, or cannot be written.
 pub fn restore(file: &Path, to: &RestoreTarget) -> Result<BackupSummary, SnapshotError> {
-    let (found, attachment) = store::backup::scan(file, drop)?;
+    let ScannedSnapshot {
+        summary: found,
+        attachment,
+        ..
+    } = scan(file, drop)?;
     let dir = to.data_dir.join("store");
     if dir.join("identity").exists() {
         return Err(RestoreError::NotEmpty { dir }.into());
@@ -183,13 +226,15 @@ pub fn export(
 ) -> Result<NamespaceExport, SnapshotError> {
     let mut items = Vec::new();
     let mut ring = None;
-    let (_, attachment) = store::backup::scan(file, |block| {
-        for item in block {
-            if item.key == keys::data_keys() {
-                ring = Some(item);
-            } else if export::needs(&item.key, namespace) {
-                items.push(item);
-            }
+    let ScannedSnapshot {
+        attachment,
+        version,
+        ..
+    } = scan(file, |item| {
+        if item.key == keys::data_keys() {
+            ring = Some(item);
+        } else if export::needs(&item.key, namespace) {
+            items.push(item);
         }
     })?;
     let keys = key_source.map(|source| match source {
@@ -201,6 +246,7 @@ pub fn export(
         let vault = vault.map_err(|error| SnapshotError::WrongRoots(Box::new(error)))?;
         items = items.into_iter().map(|item| vault.open(item)).collect();
     }
+    migrate_copies(&mut items, version.finished_step, ambient::now());
     export::namespace(&items, namespace, kinds)
 }
 

@@ -3,8 +3,6 @@
 
 pub(crate) mod network;
 
-pub(crate) mod adoption;
-
 pub(crate) mod roles;
 
 mod storage;
@@ -21,6 +19,7 @@ use objects::user::User;
 use objects::{keys, metadata, object};
 use registry::kinds::namespace::PROTECTED;
 use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
+use registry::migrations::version;
 use registry::rbac::GROUP;
 use registry::staged_txn::StagedTxn;
 use serde_json::value::{RawValue, to_raw_value};
@@ -53,18 +52,14 @@ pub(crate) async fn ensure_system_objects(
     // These come first, because a server is ready once the namespace `default` exists.
     let stamp = (now, !seed);
     let flags = engine.service_flags();
-    let others = engine.other_servers().await?;
     let plan = |staged: &mut StagedTxn| {
+        version::initialize(staged);
         // Each source of uids needs a seed of its own.
         storage::ensure_default_class(staged, now, seed.rotate_left(64));
-        network::NetworkObjects::new(staged, stamp).ensure(flags, &others)
+        network::NetworkObjects::new(staged, stamp).ensure(flags)
     };
     network::write_if_changed(engine, stamp, &plan).await?;
     network::warn_if_range_differs(engine);
-    // The controllers give a load balancer its addresses unless it is marked as waiting.
-    if view.revision_of(&keys::shared_names_adopted()).is_none() {
-        adoption::adopt_shared_names(engine).await?;
-    }
     let roles = roles::objects()
         .into_iter()
         .filter_map(|(plural, name, ours)| {

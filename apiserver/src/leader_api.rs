@@ -54,9 +54,6 @@ pub(crate) trait LeaderApi: Sync {
     /// Returns `None` if no other write can run meanwhile anyway.
     fn lock_quotas_in<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<QuotaLockGuard>>;
 
-    /// Returns the names of the members, except the leader's.
-    fn other_servers(&self) -> ApiFuture<'_, Vec<String>>;
-
     /// Returns the endpoints of the Service `kubernetes`, each with whether it is ready.
     fn api_endpoints(&self) -> ApiFuture<'_, BTreeMap<SocketAddrV4, bool>>;
 

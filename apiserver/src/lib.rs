@@ -41,6 +41,8 @@ mod server_annotations;
 
 mod bootstrap;
 
+mod migrations;
+
 pub mod pki;
 
 pub mod authn;
@@ -98,6 +100,7 @@ pub use heartbeats::Heartbeats;
 pub use leader_contact::LeaderContact;
 pub use members::quorum::{MemberVote, VoterCount};
 pub use memory_server::{MemoryApiServer, MemoryRestoreWrite};
+pub use migrations::directory::{DataVersionError, check_data_dir};
 pub use reconcilers::MemoryReconcilers;
 pub use registry::apply_order;
 pub use registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};

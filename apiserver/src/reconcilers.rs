@@ -13,8 +13,6 @@ mod certificates;
 
 mod definitions;
 
-mod derived;
-
 mod log_tails;
 
 mod names;
@@ -23,8 +21,6 @@ mod namespaces;
 
 mod network;
 
-mod nodes;
-
 mod pod_frameworks;
 
 mod quotas;
@@ -32,8 +28,6 @@ mod quotas;
 mod queue;
 
 mod roles;
-
-mod services;
 
 mod tokens;
 
@@ -134,12 +128,9 @@ fn all_reconcilers(ca: CaSet, issuer: Arc<Issuer>) -> Vec<Box<dyn StoreReconcile
         Box::new(definitions::DefinitionFinalizer::default()),
         Box::new(names::DefinitionNamingReconciler),
         Box::new(roles::RoleAggregationReconciler),
-        Box::new(nodes::MissingNodeReconciler),
-        Box::new(derived::UnmarkedObjectReconciler),
         Box::new(budgets::CustomScaleReconciler),
         Box::new(pod_frameworks::PodFrameworkReconciler::default()),
         Box::new(network::NetworkObjectsReconciler),
-        Box::new(services::ServiceAdoptionReconciler),
         Box::new(quotas::QuotaReconciler::default()),
         Box::new(namespaces::NamespaceDefaultsReconciler(ca.clone())),
         Box::new(tokens::TokenReconciler {

@@ -16,9 +16,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use manifests::data_version::DataVersion;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::token::JoinRole;
 use objects::user::User;
+use registry::migrations::stored_version;
 use registry::service_ranges::ServiceRangeFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -42,6 +44,7 @@ use crate::edge::transport::listener::ApiListener;
 use crate::edge::usage_history::{self, UsageHistoryHandle};
 use crate::engine::launch_review::{LaunchReviewer, ScoreSource};
 use crate::hub::{WatchHub, WatchHubFeeder};
+use crate::migrations::{self, directory};
 use crate::pki::CaSet;
 use crate::reconcilers::StoreReconcilers;
 use cluster_mismatch::ClusterMismatchCheck;
@@ -196,9 +199,14 @@ impl Service {
     ) -> BoxFuture<'static, Result<(Service, Handle), ServerStartError>> {
         Box::pin(async move {
             pod_network::check_flags(&options).map_err(ServerStartError::Invalid)?;
+            let last_version = directory::check_data_dir(&options.data_dir)?;
             let mut bound = listeners::bind(&options).await?;
             let identity = boot::identity(&options, &bound).await?;
+            if last_version < DataVersion::CURRENT {
+                directory::mark(&options.data_dir)?;
+            }
             let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
+            directory::check_version(&options.data_dir, stored_version(&store.view()))?;
             let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);
             let agents = AgentProxy::new(identity.tls.client()?, &store, &bound.api_address);
             let engine = engine::build(&options, &store, &vault, &agents);
@@ -281,6 +289,7 @@ impl Service {
             let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
             let promotion = tokio::spawn(promotion);
             let engine = &self.context.engine;
+            let announcement = tokio::spawn(migrations::announce(engine.clone()));
             let ca = &self.context.cas;
             let mismatch = tokio::spawn(self.mismatch.run(engine.store().clone()));
             let issuer = Arc::clone(&self.context.authenticator.issuer);
@@ -316,6 +325,7 @@ impl Service {
             lead.abort();
             snapshots.abort();
             promotion.abort();
+            announcement.abort();
             mismatch.abort();
             reconcilers.abort();
             cert_rotator.abort();

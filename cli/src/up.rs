@@ -152,6 +152,11 @@ fn libmesos_path() -> Option<PathBuf> {
 
 fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult<LocalClusterPlan> {
     let mut saved = layout.load_plan()?;
+    // Saving the plan would drop the fields that a later release has added.
+    for replica in saved.iter().flat_map(|saved| &saved.replicas) {
+        apiserver::check_data_dir(&layout.data(&replica.name))
+            .map_err(|error| CliError::new("cannot start the cluster").with_cause(error))?;
+    }
     let random = ambient::random();
     let moved = saved
         .as_mut()

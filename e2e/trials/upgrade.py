@@ -6,20 +6,22 @@ stay those of the old release. Needs root, a static busybox and Python's `kubern
 
 One scheduler uses only the API, and the other the Python library. The new work is a Job, a rollout, a claim, an index of
 the array, a Mesos task and a task of each scheduler. A Pod with a claim, an index, a Mesos task and a task of each
-scheduler run from the start.
+scheduler run from the start. Throughout, one client writes to each server in turn, and another requests a page from a Service.
 """
 import argparse
+import filecmp
 import itertools
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
-from http.client import HTTPException
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread
 
 import soak
 from local_cluster import Cluster, Json, container, wait
@@ -31,6 +33,9 @@ AGENTS = {"a1": 5051, "a2": 5052}
 LONG_COMMAND = "sleep 86401"
 LONG_MESOS_ID = "0"
 RECONNECT_S = 0.5
+REQUEST_INTERVAL_S = 0.05
+# What a leader logs when every server is upgraded. Version 3 is that of the old release.
+VERSION_RISEN = re.compile(r"data version has risen version=(?!3\b)")
 # The library's example has the name `mine` built in.
 FRAMEWORKS = ("external", "mine")
 # One index runs throughout, one ends before the upgrade, one runs through each step, and one starts after the last.
@@ -77,9 +82,58 @@ class UpgradedCluster(Cluster):
             return any(row[:1] == [name] and {"Leader", "Follower"} & set(row) for row in members)
         return False
 
+    def has_new_data_version(self) -> bool:
+        return any(VERSION_RISEN.search((self.directory / f"{name}.log").read_text()) for name in SERVERS)
+
     def create(self, version: str, kind: str, name: str, spec: Json, **labels: str) -> None:
         metadata = {"name": name, "labels": labels}
         self.stoa("create", "-f", "-", manifest={"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
+
+
+class Load:
+    """Writes ConfigMaps and requests a page, until it is checked."""
+
+    def __init__(self, cluster: UpgradedCluster, image: str) -> None:
+        self.cluster = cluster
+        self.acknowledged: list[str] = []
+        self.responses: list[bool] = []
+        self.stopped = Event()
+        main = container(image, "/bin/httpd", "-f", "-p", "80", "-h", "/etc")
+        cluster.create("v1", "Pod", "page", {"containers": [main], "terminationGracePeriodSeconds": 1}, app="page")
+        cluster.create("v1", "Service", "page", {"selector": {"app": "page"}, "ports": [{"port": 80}]})
+        self.address = cluster.stoa("get", "service/page", "-o=jsonpath={.spec.clusterIP}")
+        wait(self.has_page)
+        self.threads = [Thread(target=target, daemon=True) for target in (self.write, self.request)]
+        for thread in self.threads:
+            thread.start()
+
+    def write(self) -> None:
+        for number, address in enumerate(itertools.cycle(SERVERS.values())):
+            if self.stopped.is_set():
+                return
+            command = [self.cluster.binary, f"--server=https://{address}:7443", "create", "configmap", f"write-{number}"]
+            if subprocess.run(command, capture_output=True, check=False).returncode == 0:
+                self.acknowledged.append(f"configmap/write-{number}")
+
+    def has_page(self) -> bool:
+        with suppress(OSError, HTTPException), closing(HTTPConnection(self.address, timeout=10)) as connection:
+            connection.request("GET", "/group")
+            return connection.getresponse().read().startswith(b"root:")
+        return False
+
+    def request(self) -> None:
+        while not self.stopped.wait(REQUEST_INTERVAL_S):
+            self.responses.append(self.has_page())
+
+    def check(self) -> None:
+        self.stopped.set()
+        for thread in self.threads:
+            thread.join()
+        lost = set(self.acknowledged) - set(self.cluster.stoa("get", "configmaps", "-o=name").split())
+        failed = self.responses.count(False)
+        print(f"{len(lost)} of {len(self.acknowledged)} writes are lost, and {failed} of {len(self.responses)} requests failed")
+        if lost or failed or not self.acknowledged:
+            sys.exit(f"the upgrade has lost writes or requests: {sorted(lost)}")
 
 
 class MesosFramework:
@@ -206,8 +260,13 @@ def upgrade(cluster: UpgradedCluster, new: str, example: Path) -> None:
     wait(lambda: len(long_task_pids()) == 4)
     pids = long_task_pids()
     workloads = [workload(cluster, image) for workload in (soak.jobs, soak.rollouts, soak.claims)]
+    load = Load(cluster, image)
     # The clients use s1. So it serves them as an old follower of a new leader, and then the other way round.
     for name, leader in ("s2", "s2"), ("s1", "s3"), ("s3", "s1"), ("a1", "s2"), ("a2", "s3"):
+        if name in SERVERS and cluster.has_new_data_version():
+            sys.exit(f"the data version has risen before the upgrade of {name}")
+        if name in AGENTS:
+            wait(cluster.has_new_data_version)
         cluster.restart(name, new)
         soak.transfer_leadership(cluster, leader)
         for workload in workloads:
@@ -221,6 +280,7 @@ def upgrade(cluster: UpgradedCluster, new: str, example: Path) -> None:
         if long_task_pids() != pids or mesos.states[LONG_MESOS_ID] != "TASK_RUNNING":
             sys.exit(f"a long task has stopped or restarted in the upgrade of {name}")
         print(f"{name} is upgraded, and all work goes on under {leader}", flush=True)
+    load.check()
     array.finish()
     cluster.stoa("delete", "pod/database")
     start_database(cluster, image)
@@ -236,6 +296,8 @@ def main() -> None:
     args = parser.parse_args()
     if not (library_beside(args.scheduler) / "python").is_dir():
         parser.error(f"{args.scheduler} is not in a checkout that has manifests/framework/python")
+    if filecmp.cmp(args.old, args.new, shallow=False):
+        parser.error("the old and the new binary are the same")
     if not args.isolated:
         # The shell is process 1, so every process ends with it.
         unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", 'ip link set lo up; "$@"; exit', "-"]

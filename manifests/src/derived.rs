@@ -10,7 +10,7 @@ use crate::storage::VOLUME_NAMESPACE;
 /// The label that keeps an object out of Velero's backups.
 pub const NO_BACKUP_LABEL: &str = "velero.io/exclude-from-backup";
 
-/// Sets [`NO_BACKUP_LABEL`] on a new object. What an earlier release has stored keeps its labels.
+/// Sets [`NO_BACKUP_LABEL`] on a new object.
 pub fn exclude_from_backup(object: &mut ObjectMeta) {
     let labels = object.labels.get_or_insert_default();
     labels.insert(NO_BACKUP_LABEL.to_owned(), "true".to_owned());

@@ -91,6 +91,9 @@ pub mod accept;
 pub mod derived;
 
 #[doc(hidden)]
+pub mod data_version;
+
+#[doc(hidden)]
 pub mod entitlement;
 
 #[doc(hidden)]

@@ -161,10 +161,19 @@ pub fn shared_port(number: i32) -> Bytes {
     format!("/shared-ports/{number}").into()
 }
 
-/// Returns the key that exists once the hosts and ports of all stored objects are recorded.
+/// Returns the key of the cluster's data version, and of the progress of its migrations.
 #[must_use]
-pub fn shared_names_adopted() -> Bytes {
-    Bytes::from_static(b"/shared-names-adopted")
+pub fn data_version() -> Bytes {
+    Bytes::from_static(b"/data-version")
+}
+
+/// The prefix of the keys in which servers announce a data version above the cluster's.
+pub const SERVER_VERSIONS: &[u8] = b"/server-versions/";
+
+/// Returns the key of the data version of the member with this id.
+#[must_use]
+pub fn server_version(member: u64) -> Bytes {
+    format!("/server-versions/{member}").into()
 }
 
 /// Returns the key of a custom resource's definition.

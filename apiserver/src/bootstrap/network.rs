@@ -20,14 +20,13 @@ use registry::ids::IdSequence;
 use registry::kinds::network::claims;
 use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
 use registry::kinds::network::ingress::{BUILT_IN_CLASS, DEFAULT_ANNOTATION};
-use registry::kinds::network::service::{HEADLESS, normalize};
+use registry::kinds::network::service::normalize;
 use registry::plugins::service::allocation;
 use registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
 use registry::staged_txn::StagedTxn;
 use registry::write::WriteContext;
 use serde_json::{Value, json};
 
-use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
 use crate::leader_api::LeaderApi;
 
@@ -36,10 +35,6 @@ const MANAGED_BY: (&str, &str) = (
     "endpointslice.kubernetes.io/managed-by",
     "apiserver.stoa.dev",
 );
-
-/// On the headless Service `kubernetes` of an earlier release, lists the servers that are upgraded.
-/// A server of that release cannot lead once the Service has an address.
-const UPGRADED_ANNOTATION: &str = "stoa.dev/upgraded-servers";
 
 /// Plans writes that need no verb.
 type DirectPlanner<'a> = dyn Fn(&mut StagedTxn) -> Result<(), StatusError> + Send + Sync + 'a;
@@ -62,19 +57,6 @@ pub(crate) async fn write_if_changed(
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| plan(staged).map(|()| Vec::new());
     let request = WriteRequest::internal(now, seed);
     engine.write(&request, &plan).await.map(|_committed| ())
-}
-
-/// Returns the names of the members, except the leader's.
-///
-/// # Errors
-/// The store has stopped.
-pub(crate) async fn other_servers(engine: &ApiEngine) -> Result<Vec<String>, StatusError> {
-    let leader = engine.store().leadership().borrow().leader;
-    let members = engine.store().members().await?.into_iter();
-    Ok(members
-        .filter(|it| Some(it.id) != leader)
-        .map(|it| it.name)
-        .collect())
 }
 
 /// Logs that this server's `--service-cidr` has no effect, if so.
@@ -106,52 +88,11 @@ impl<'a> NetworkObjects<'a> {
         Self { staged, now, ids }
     }
 
-    /// Returns the servers that are upgraded, if the Service `kubernetes` is still headless.
-    fn upgraded_servers(&mut self) -> Option<BTreeSet<String>> {
-        let stored = self.staged.read(&api_service_key())?;
-        let service: Service = draft::decode(&stored).ok()?;
-        service.spec?.cluster_ip.filter(|it| it == HEADLESS)?;
-        let annotations = service.metadata.annotations.unwrap_or_default();
-        let names = annotations.get(UPGRADED_ANNOTATION).into_iter();
-        Some(
-            names
-                .flat_map(|all| all.split(','))
-                .map(str::to_owned)
-                .collect(),
-        )
-    }
-
-    /// Records that this server knows cluster IPs.
-    pub(crate) fn record_upgrade(&mut self, server: &str) {
-        if let Some(mut names) = self.upgraded_servers()
-            && names.insert(server.to_owned())
-        {
-            self.annotate_upgraded(Some(&Vec::from_iter(names).join(",")));
-        }
-    }
-
-    fn annotate_upgraded(&mut self, names: Option<&str>) {
-        let key = api_service_key();
-        let mut service = self
-            .staged
-            .read(&key)
-            .as_deref()
-            .cloned()
-            .unwrap_or_default();
-        let patch = json!({"metadata": {"annotations": {UPGRADED_ANNOTATION: names}}});
-        json_patch::merge(&mut service, &patch);
-        self.staged.put(&key, service);
-    }
-
-    /// Ensures everything but the endpoints. `others` are the names of the other servers.
+    /// Ensures everything but the endpoints.
     ///
     /// # Errors
     /// A range that replaces the stored one is too small for the Services.
-    pub(crate) fn ensure(
-        &mut self,
-        flags: ServiceRangeFlags,
-        others: &[String],
-    ) -> Result<(), StatusError> {
+    pub(crate) fn ensure(&mut self, flags: ServiceRangeFlags) -> Result<(), StatusError> {
         let stored = claims::ranges(self.staged);
         let ranges = flags.applied_to(stored);
         if stored != Some(ranges) {
@@ -165,16 +106,7 @@ impl<'a> NetworkObjects<'a> {
         self.ensure_range(ranges);
         let labels = json!({"component": "apiserver", "provider": "kubernetes"});
         let ports = json!([{"name": "https", "port": 443}]);
-        let upgraded = self.upgraded_servers();
-        if upgraded
-            .iter()
-            .all(|names| others.iter().all(|name| names.contains(name)))
-        {
-            if upgraded.is_some_and(|names| !names.is_empty()) {
-                self.annotate_upgraded(None);
-            }
-            self.ensure_service(API_SERVICE, ranges, &labels, &ports)?;
-        }
+        self.ensure_service(API_SERVICE, ranges, &labels, &ports)?;
         let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53}]);
         self.ensure_service(DNS_SERVICE, ranges, &json!({"k8s-app": "kube-dns"}), &ports)?;
         // An administrator may change it, to make another class the default.
@@ -333,10 +265,6 @@ fn endpoints_subset(addresses: &[(String, bool)], ports: &Value) -> Value {
         }
     }
     subset
-}
-
-fn api_service_key() -> Bytes {
-    key_of::<Service>(Some(API_SERVICE.0), API_SERVICE.1)
 }
 
 fn key_of<T: Resource>(namespace: Option<&str>, name: &str) -> Bytes {

@@ -38,6 +38,8 @@ mod inputs;
 
 mod large_lists;
 
+mod migrations;
+
 mod mutations;
 
 mod naming;

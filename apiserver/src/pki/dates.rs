@@ -12,8 +12,7 @@ pub(super) const DAY_S: u64 = 24 * 60 * 60;
 /// on hosts whose clock has never been set.
 const BACKDATE_S: u64 = DAY_S;
 
-/// The backdating of Kubernetes, and of releases before c826db3, whose serial numbers do not encode
-/// the issue time.
+/// The backdating of Kubernetes. It is assumed for a serial number that does not encode the issue time.
 pub(super) const KUBERNETES_BACKDATE_S: u64 = 5 * 60;
 
 /// The first byte of a serial number that encodes the issue time.
@@ -85,8 +84,7 @@ mod tests {
             assert_eq!(begins_s, i64::try_from(CLOCK_MIN_S - DAY_S).unwrap());
         }
         assert_eq!(cert_identity(&chain[0]).unwrap().issued_s, NOW_S);
-        // Serial numbers of releases before c826db3: sixteen bytes, which may start with the same
-        // byte, or up to eight.
+        // Other serial numbers may start with the same byte.
         for serial in [
             [DATED_SERIAL_MARKER; 16].as_slice(),
             &[DATED_SERIAL_MARKER, 7],

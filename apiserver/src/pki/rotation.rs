@@ -269,8 +269,7 @@ impl TrustState {
         !self.outgoing.is_empty() || !self.retired.is_empty()
     }
 
-    /// Returns the CA bundle that clients should trust, in PEM. The serving CA comes first, because
-    /// releases before ab43f42 read only the first certificate.
+    /// Returns the CA bundle that clients should trust, in PEM. The serving CA comes first.
     #[must_use]
     pub fn bundle(&self) -> String {
         let others = self.trusted.iter();

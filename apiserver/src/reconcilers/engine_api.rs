@@ -15,6 +15,7 @@ use registry::service_ranges::ServiceRangeFlags;
 use registry::vault::Vault;
 use store::StoreView;
 
+use crate::ambient;
 use crate::call::TransactionCall;
 use crate::engine::ApiEngine;
 use crate::engine::quota_locks::QuotaLockGuard;
@@ -22,7 +23,6 @@ use crate::engine::results::CommittedResults;
 use crate::engine::write::{WritePlanner, WriteRequest};
 use crate::leader_api::{ApiFuture, LeaderApi};
 use crate::pki::CaSet;
-use crate::{ambient, bootstrap};
 
 impl LeaderApi for ApiEngine {
     fn now(&self) -> Timestamp {
@@ -71,10 +71,6 @@ impl LeaderApi for ApiEngine {
 
     fn lock_quotas_in<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<QuotaLockGuard>> {
         Self::lock_quotas_in(self, namespace).map(Some).boxed()
-    }
-
-    fn other_servers(&self) -> ApiFuture<'_, Vec<String>> {
-        bootstrap::network::other_servers(self).boxed()
     }
 
     fn api_endpoints(&self) -> ApiFuture<'_, BTreeMap<SocketAddrV4, bool>> {

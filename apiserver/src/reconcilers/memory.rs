@@ -222,10 +222,6 @@ impl LeaderApi for MemoryLeaderApi<'_> {
         ready(None).boxed()
     }
 
-    fn other_servers(&self) -> ApiFuture<'_, Vec<String>> {
-        ready(Ok(Vec::new())).boxed()
-    }
-
     fn api_endpoints(&self) -> ApiFuture<'_, BTreeMap<SocketAddrV4, bool>> {
         ready(Ok([(API_ENDPOINT, true)].into())).boxed()
     }

@@ -58,7 +58,6 @@ impl StoreReconciler for NetworkObjectsReconciler {
     fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _all: &'a str) -> ReconcileFuture<'a> {
         async move {
             let servers = engine.api_endpoints().await?;
-            let others = engine.other_servers().await?;
             let stamp = (engine.now(), engine.seed());
             let plan = |staged: &mut StagedTxn| {
                 let mut objects = NetworkObjects::new(staged, stamp);
@@ -66,7 +65,7 @@ impl StoreReconciler for NetworkObjectsReconciler {
                 if !servers.is_empty() {
                     objects.ensure_api_endpoints(&servers);
                 }
-                objects.ensure(engine.service_flags(), &others)
+                objects.ensure(engine.service_flags())
             };
             write_if_changed(engine, stamp, &plan).await
         }

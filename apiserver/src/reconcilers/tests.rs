@@ -14,10 +14,8 @@ use crate::pki::ClusterCa;
 
 /// Runs the reconcilers that need no CA until nothing changes.
 pub(crate) async fn reconcile_until_idle(engine: &ApiEngine) {
-    let all: [Box<dyn StoreReconciler>; 6] = [
+    let all: [Box<dyn StoreReconciler>; 4] = [
         Box::new(budgets::CustomScaleReconciler),
-        Box::new(derived::UnmarkedObjectReconciler),
-        Box::new(services::ServiceAdoptionReconciler),
         Box::new(definitions::DefinitionFinalizer::default()),
         Box::new(names::DefinitionNamingReconciler),
         Box::new(roles::RoleAggregationReconciler),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use manifests::codec;
+use manifests::data_version::DataVersion;
 use manifests::token::JoinRole;
 use manifests::wire::JoinRequest;
 use registry::service_ranges::API_SERVICE;
@@ -289,6 +290,7 @@ async fn join(
         csr: ClusterCa::throwaway_request()?,
         address: bound.api_address.clone(),
         peer_address: bound.peer_address.clone(),
+        data_version: Some(DataVersion::CURRENT),
     };
     let response = join_client::join_cluster(url, token, &request).await?;
     let ca = ClusterCa::from_pem(&response.ca, &response.ca_key)?;

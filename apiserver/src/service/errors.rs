@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::edge::transport::join_client::ServerJoinError;
+use crate::migrations::directory::DataVersionError;
 use crate::pki::PkiError;
 
 /// Why a server cannot start.
@@ -18,6 +19,9 @@ pub enum ServerStartError {
     /// The options are invalid or inconsistent.
     #[error("{0}")]
     Invalid(String),
+    /// A later release has used the data directory.
+    #[error(transparent)]
+    DataVersion(#[from] DataVersionError),
     /// A certificate cannot be made, read or written.
     #[error("the server's certificates cannot be prepared")]
     Pki(#[from] PkiError),

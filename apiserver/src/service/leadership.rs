@@ -1,5 +1,5 @@
-//! Publishes the current leadership. A new leader first creates the system objects; its controllers
-//! and reconcilers start after that.
+//! Publishes the current leadership. A new leader first creates the system objects and migrates. Its
+//! controllers and reconcilers start after that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use log_throttle::LogThrottle;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use objects::status::StatusError;
-use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
 use registry::verbs::inventory::restore;
 use registry::write::WriteContext;
@@ -17,11 +16,11 @@ use tokio::time::Instant;
 
 use crate::ambient;
 use crate::bootstrap::ensure_system_objects;
-use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::edge::context::ApiContext;
 use crate::edge::controller_health::{ControllerHealth, ControllerMonitor};
 use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
+use crate::migrations;
 use crate::pki::TrustState;
 use crate::reconcilers::StoreReconcilers;
 
@@ -108,7 +107,7 @@ impl LeadershipPublisher {
             self.prepare_to_lead(&monitor).await;
             monitor.finish();
             self.publish(now.epoch, true, Some(self.name.clone()));
-            return;
+            return migrations::finish(&self.engine).await;
         }
         let Some(id) = now.leader else { return };
         // A replica that has just joined does not know the members yet.
@@ -116,24 +115,6 @@ impl LeadershipPublisher {
             let members = self.engine.store().members().await.unwrap_or_default();
             if let Some(leader) = members.into_iter().find(|member| member.id == id) {
                 self.publish(now.epoch, false, Some(leader.name));
-                return self.record_upgrade().await;
-            }
-            tokio::time::sleep(BACKOFF).await;
-        }
-    }
-
-    /// Lets the leader know that this server is not of a release without cluster IPs.
-    async fn record_upgrade(&self) {
-        loop {
-            let stamp = (ambient::now(), ambient::seed());
-            let plan = |staged: &mut StagedTxn| {
-                NetworkObjects::new(staged, stamp).record_upgrade(&self.name);
-                Ok(())
-            };
-            // A server that has just joined may not have received the Service yet.
-            if self.engine.view(ReadRevision::Latest).await.is_ok()
-                && write_if_changed(&self.engine, stamp, &plan).await.is_ok()
-            {
                 return;
             }
             tokio::time::sleep(BACKOFF).await;
@@ -149,7 +130,7 @@ impl LeadershipPublisher {
         }
         let mut failure_log = LogThrottle::new();
         loop {
-            match self.ensure_objects().await {
+            match self.ensure_objects(monitor).await {
                 Ok(()) => break,
                 Err(failure) => {
                     if failure_log.observe((), Instant::now().into_std()).is_some() {
@@ -160,15 +141,16 @@ impl LeadershipPublisher {
             }
             tokio::time::sleep(BACKOFF).await;
         }
-        // Finish an interrupted data key rotation, or encrypt for the first time after an upgrade.
+        // Finish an interrupted data key rotation, or encrypt a kind that `--seal` has added.
         let resealed = self.engine.reencrypt(ambient::now(), ambient::seed()).await;
         if let Err(failure) = resealed {
             tracing::warn!(%failure, "not all Secrets are encrypted with the newest key");
         }
     }
 
-    async fn ensure_objects(&self) -> Result<(), StatusError> {
+    async fn ensure_objects(&self, monitor: &ControllerMonitor) -> Result<(), StatusError> {
         ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await?;
+        migrations::migrate(&self.engine, &|| monitor.record_step()).await?;
         super::pod_network::ensure(&self.engine, &self.pod_network).await?;
         let cluster = self.engine.store().cluster_id().to_string();
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {

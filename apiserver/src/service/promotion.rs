@@ -8,8 +8,7 @@ use store::{NodeId, RaftMember, ReplicatedStore};
 
 use crate::pki::{self, PkiError};
 
-/// This file in the data directory marks a server that is still to be promoted. Learners that
-/// joined before automatic promotion existed have none, and stay learners.
+/// This file in the data directory marks a server that is still to be promoted.
 const MARKER_FILE: &str = "vote-wanted";
 
 /// Each write waits for a majority of the voters. More than this make the cluster slower and hardly

@@ -106,8 +106,7 @@ pub(crate) struct UsageCatalog {
 }
 
 impl UsageCatalog {
-    /// The packed segments follow the rest in a list of their own. Release 0.4.0 ignores that list,
-    /// so after a downgrade it drops those segments, and keeps the pools' history.
+    /// The packed segments follow the rest in a list of their own. That list may be absent.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (packed, segments): (Vec<UsageSegment>, _) =
             self.segments.iter().partition(|one| one.is_packed);
@@ -193,7 +192,7 @@ impl UsageCatalog {
             tier,
             start_s,
             is_merged: false,
-            // Bills must outlast a downgrade, and there are few pools.
+            // There are too few pools for packs to save anything.
             is_packed: !kind.is_billed(),
         }
     }

@@ -55,7 +55,7 @@ fn stop(layout: &UpDataDir, plan: &LocalClusterPlan, deletes: bool) -> CliResult
     if let UpState::Running(Some(pid)) = found {
         running::stop_up(layout, pid).map_err(|error| running::cannot_stop(layout, error))?;
     }
-    // It fails if `up` runs in another PID namespace, or is of a release without the file `pid`.
+    // It fails if `up` runs in another PID namespace.
     let _lock = running::lock_directory(layout).map_err(|failure| {
         failure.hint("stop `stoa up` with Ctrl-C, or run this command where it runs, as its user")
     })?;

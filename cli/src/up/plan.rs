@@ -34,7 +34,7 @@ const INGRESS_PORTS: [u16; 2] = [7480, 7481];
 /// The servers and agents that `up` starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalClusterPlan {
-    /// The name of the cluster and its context in the kubeconfig. Empty in plans of earlier releases.
+    /// The name of the cluster and its context in the kubeconfig. Empty until it is chosen.
     #[serde(default)]
     pub(crate) name: String,
     /// Server replicas. Their number does not change.
@@ -45,7 +45,7 @@ pub(crate) struct LocalClusterPlan {
     /// rejoin.
     #[serde(default)]
     pub(crate) formed: bool,
-    /// The range of cluster IPs. `None` in plans saved by releases without it.
+    /// The range of cluster IPs. `None` until it is chosen.
     #[serde(default)]
     pub(crate) service_cidr: Option<ClusterIpRange>,
     /// True until the servers have moved the Services to a changed `service_cidr`.
@@ -77,10 +77,10 @@ pub(crate) struct PlannedReplica {
     pub(crate) api: u16,
     /// Port for other replicas.
     pub(crate) peer: u16,
-    /// Port of the Mesos API. 0 in plans saved by releases before 1021828.
+    /// Port of the Mesos API. 0 until it is chosen.
     #[serde(default)]
     pub(crate) mesos: u16,
-    /// The console's HTTP port. 0 in plans saved by releases without a console.
+    /// The console's HTTP port. 0 until it is chosen.
     #[serde(default)]
     pub(crate) console: u16,
 }

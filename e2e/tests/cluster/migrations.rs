@@ -2,6 +2,9 @@
 //! by earlier releases, with all listed objects intact.
 //!
 //! `migrations/N.tsv` has one object per line: kind, namespace, name, uid, and [`fingerprint`].
+//! With `STOA_KILL_MIGRATIONS=1`, each directory is first migrated with a kill in each step.
+
+mod interrupt;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -112,14 +115,73 @@ fn data_directory_of_008af0e_opens_with_all_objects() {
     check_opens("1-008af0e", listed_with_kubectl, &contents);
 }
 
+/// Formats 2 and 3 as release 0.5.0 wrote them as root. Its arrays are not listed either.
+#[test]
+#[ignore = "system tier: needs root"]
+fn data_directory_of_7d8e7a6_opens_with_all_objects() {
+    let contents = Contents {
+        finished: ("result", "logged-by-7d8e7a6\n"),
+        sandbox_file: Some(("result.txt", "kept\n")),
+        claimed: Some("kept-by-7d8e7a6"),
+        pending: &["gate"],
+    };
+    check_opens("3-7d8e7a6", listed_with_kubectl, &contents);
+}
+
+#[test]
+fn a_directory_of_a_later_release_is_refused_untouched() {
+    host::run_test(async || {
+        let root = tempfile::tempdir()?;
+        let root = root.path();
+        unpack(&stored_directories().join("1.tar.gz"), root)?;
+        for directory in ["s1", "a1"] {
+            fs::write(root.join(directory).join("data-version"), "999\n")?;
+        }
+        let before = ["s1", "a1", "cluster.json"].map(|path| checksums(&root.join(path)));
+
+        for command_line in [
+            "server --name=s1 --data-dir=s1 --pki-dir=pki --listen=127.0.0.1:0 --peer-listen=127.0.0.1:0",
+            "agent --name=a1 --data-dir=a1 --listen=127.0.0.1:0 --server=https://127.0.0.1:0",
+            "member recover --data-dir=s1",
+            "up --data-dir=.",
+        ] {
+            let args = Vec::from_iter(command_line.split(' '));
+            let output = command::run(&host::stoa_binary()?, &args, &[], root, "").await?;
+            let error = output.expect_failure()?;
+            assert!(error.contains("version 999"), "{command_line}: {error}");
+        }
+        let after = ["s1", "a1", "cluster.json"].map(|path| checksums(&root.join(path)));
+        assert_eq!(after, before);
+        Ok(())
+    });
+}
+
+/// Returns the path of each file and directory below this one, with a hash of a file's content.
+fn checksums(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let hash = Sha256::digest(fs::read(path).unwrap_or_default());
+    let mut found = BTreeMap::from([(path.to_owned(), hash.to_vec())]);
+    for entry in fs::read_dir(path).into_iter().flatten() {
+        found.extend(checksums(&entry.unwrap().path()));
+    }
+    found
+}
+
+fn stored_directories() -> PathBuf {
+    host::repository_root().join("e2e/tests/cluster/migrations")
+}
+
 /// Opens a stored format, checks every object and file, writes, and reopens it.
 fn check_opens(format: &str, form: ListedForm, contents: &Contents) {
     host::run_isolated(async || {
-        let files = host::repository_root().join("e2e/tests/cluster/migrations");
+        let files = stored_directories();
         let list = fs::read_to_string(files.join(format!("{format}.tsv")))?;
         let expected: Fingerprints = list.lines().filter_map(split).collect();
         let root = tempfile::tempdir()?;
         unpack(&files.join(format!("{format}.tar.gz")), root.path())?;
+        let is_interrupted = std::env::var_os("STOA_KILL_MIGRATIONS").is_some();
+        if is_interrupted {
+            interrupt::kill_in_each_step(root.path()).await?;
+        }
 
         let up = UnpackedCluster::start(root.path(), "first.log").await?;
         let client = up.client().await?;
@@ -130,6 +192,8 @@ fn check_opens(format: &str, form: ListedForm, contents: &Contents) {
         wait_for_claim_support(&client).await?;
         write(&client).await?;
         up.stop().await?;
+        let migrated = started_steps(root.path())?;
+        assert!(migrated.iter().all(|steps| *steps > 0) || is_interrupted);
 
         let up = UnpackedCluster::start(root.path(), "second.log").await?;
         let client = up.client().await?;
@@ -142,8 +206,20 @@ fn check_opens(format: &str, form: ListedForm, contents: &Contents) {
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
         let data = maps.get("later").await?.data.unwrap_or_default();
         assert_eq!(data["k"], "v");
+        assert_eq!(started_steps(root.path())?, migrated);
         up.stop().await
     });
+}
+
+/// Counts the steps in the logs of the server and the agent. None may have left an object behind.
+fn started_steps(root: &Path) -> TestResult<Vec<usize>> {
+    let mut counts = Vec::new();
+    for name in ["s1.log", "a1.log"] {
+        let log = fs::read_to_string(root.join("logs").join(name))?;
+        assert!(!log.contains("cannot be migrated"), "{log}");
+        counts.push(log.matches("migration started").count());
+    }
+    Ok(counts)
 }
 
 /// Unpacks a data directory, and gives it ports that are reserved for this test.

@@ -82,7 +82,6 @@ impl Backup {
     }
 }
 
-/// The key has the cluster's id, because a restore by release 0.2.0 keeps attachments.
 fn attachment_key(cluster_id: u128) -> Bytes {
     format!("{ATTACHMENTS}{cluster_id:032x}").into()
 }

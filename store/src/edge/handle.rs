@@ -157,6 +157,11 @@ impl ReplicatedStore {
         self.core.published.reach.subscribe()
     }
 
+    /// Returns the ids of the voters and learners that this replica knows, without contacting them.
+    pub fn member_ids(&self) -> Vec<NodeId> {
+        self.core.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
     /// Watches the API addresses of all members. Empty until the first is known.
     pub fn servers(&self) -> watch::Receiver<Vec<String>> {
         self.core.published.servers.subscribe()

@@ -146,7 +146,7 @@ pub(super) fn primary_of(
 }
 
 /// Returns the metadata of an object that the server creates.
-pub(super) fn new_metadata(
+pub(crate) fn new_metadata(
     context: &mut WriteContext<'_>,
     namespace: Option<&str>,
     name: &str,

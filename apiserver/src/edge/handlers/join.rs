@@ -6,6 +6,7 @@ mod restored;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use manifests::data_version::DataVersion;
 use manifests::kinds::GROUP;
 use manifests::names;
 use manifests::token::{JoinRole, JoinToken};
@@ -14,6 +15,8 @@ use objects::status::StatusError;
 use objects::user::{PROVISIONED_AGENTS, User};
 use objects::{keys, object};
 use registry::authorize;
+use registry::migrations::stored_version;
+use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
 use registry::write::WriteContext;
 use serde_json::Value;
@@ -291,6 +294,14 @@ async fn join_server(
         return Err(StatusError::bad_request(
             "address and peerAddress: required for a server",
         ));
+    }
+    let supported = join_request.data_version.unwrap_or(DataVersion::BASELINE);
+    let needed = stored_version(&context.engine.view(ReadRevision::Latest).await?);
+    if supported < needed {
+        return Err(StatusError::bad_request(format!(
+            "this cluster has data version {needed}, and the server supports up to {supported}: \
+             install the release of the other servers"
+        )));
     }
     let subject = CertSubject::Server(join_request.name.clone());
     let now_s = context.cas.clock.issue_time(ambient::now_s())?;

@@ -1,16 +1,12 @@
 //! What controllers and webhooks that were written for Kubernetes rely on.
 
-use objects::keys;
 use objects::user::User;
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
 use serde_json::{Value, json};
 
 use super::pods::{evict, pod};
-use super::rig::{EngineFixture, config_map, named, now};
+use super::rig::{EngineFixture, config_map, named};
 use super::webhooks::{TestWebhookServer, rules};
 use super::workloads::workload;
-use crate::engine::write::WriteRequest;
 
 const WEBHOOKS: &str = "validatingwebhookconfigurations";
 
@@ -255,39 +251,17 @@ async fn a_budget_counts_the_scale_of_a_custom_owner() {
 }
 
 #[tokio::test]
-async fn a_pod_owns_its_task_even_if_an_earlier_release_stored_it() {
+async fn a_pod_owns_its_task() {
     let fixture = EngineFixture::start().await;
     let mut pod = pod("p");
     pod["spec"]["containers"][0]["resources"]["limits"] = json!({"hugepages-2Mi": 0});
     let pod = fixture.create("pods", pod).await.unwrap();
-    let mut task = fixture.get("tasks", "p").await.unwrap();
+    let task = fixture.get("tasks", "p").await.unwrap();
     assert!(!task.to_string().contains("hugepages"));
     assert_eq!(
         task["metadata"]["labels"]["velero.io/exclude-from-backup"],
         "true"
     );
-    let owners = task["metadata"]
-        .as_object_mut()
-        .unwrap()
-        .remove("ownerReferences")
-        .unwrap();
+    let owners = &task["metadata"]["ownerReferences"];
     assert_eq!(owners[0]["uid"], pod["metadata"]["uid"]);
-
-    let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
-        staged.put(
-            &keys::object("stoa.dev", "tasks", Some("default"), "p"),
-            task.clone(),
-        );
-        Ok(Vec::new())
-    };
-    fixture
-        .engine
-        .write(&WriteRequest::internal(now(), fixture.seed()), &plan)
-        .await
-        .unwrap();
-    assert!(fixture.get("tasks", "p").await.unwrap()["metadata"]["ownerReferences"].is_null());
-    fixture.reconcile().await;
-    let marked = fixture.get("tasks", "p").await.unwrap();
-    assert_eq!(marked["metadata"]["ownerReferences"], owners);
-    assert_eq!(marked["spec"], task["spec"]);
 }

@@ -11,16 +11,16 @@ use registry::staged_txn::StagedTxn;
 use serde_json::{Value, json};
 
 use super::rig::{self, EngineFixture, now};
-use crate::bootstrap::network::{NetworkObjects, write_if_changed};
+use crate::bootstrap::network::write_if_changed;
 use crate::engine::ApiEngine;
 
-fn service(name: &str, more: &Value) -> Value {
+pub(super) fn service(name: &str, more: &Value) -> Value {
     let mut spec = json!({"ports": [{"port": 80}]});
     json_patch::merge(&mut spec, more);
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
 }
 
-fn node_port(name: &str, number: Option<u16>) -> Value {
+pub(super) fn node_port(name: &str, number: Option<u16>) -> Value {
     service(
         name,
         &json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": number}]}),
@@ -37,7 +37,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, StatusError>, code: u16, t
 }
 
 impl EngineFixture {
-    /// Stores an object without the verbs, as another release or component would.
+    /// Stores an object without the verbs, as a component of the server would.
     pub(super) async fn store_directly(&self, key: bytes::Bytes, object: Option<Value>) {
         let plan = |staged: &mut StagedTxn| {
             match &object {
@@ -51,7 +51,7 @@ impl EngineFixture {
             .unwrap();
     }
 
-    fn node_port_count(&self) -> usize {
+    pub(super) fn node_port_count(&self) -> usize {
         self.engine.store().view().keys(keys::NODE_PORTS).count()
     }
 }
@@ -143,93 +143,6 @@ async fn a_small_range_fills_without_duplicates() {
         let spec = &rig.get("services", &name.to_string()).await.unwrap()["spec"];
         assert!(values.insert(spec["clusterIP"].to_string()));
         assert!(values.insert(spec["ports"][0]["nodePort"].to_string()));
-    }
-}
-
-#[tokio::test]
-async fn services_of_earlier_releases_are_adopted() {
-    let rig = EngineFixture::start().await;
-    let key = |name| keys::object("", "services", Some("default"), name);
-    rig.create("services", node_port("gone", Some(30_001)))
-        .await
-        .unwrap();
-    rig.store_directly(key("gone"), None).await;
-    let named = json!({"type": "NodePort", "clusterIP": "10.96.0.7", "ports": [{"port": 80, "nodePort": 30_001}]});
-    let outside = json!({"clusterIP": "fd00::1", "ipFamilies": ["IPv6"]});
-    for (name, spec) in [("older", &named), ("newer", &named), ("outside", &outside)] {
-        let mut object = service(name, spec);
-        object["metadata"] = json!({"name": name, "namespace": "default", "uid": name});
-        rig.store_directly(key(name), Some(object)).await;
-    }
-    rig.reconcile().await;
-    let mut addresses = BTreeSet::new();
-    for name in ["older", "newer", "outside"] {
-        let stored = rig.get("services", name).await.unwrap();
-        let (address, number) = (
-            &stored["spec"]["clusterIP"],
-            &stored["spec"]["ports"][0]["nodePort"],
-        );
-        assert_eq!(
-            (*address == "10.96.0.7", *number == 30_001),
-            (name == "older", name == "older")
-        );
-        assert!(addresses.insert(address.to_string()));
-        assert_eq!(
-            rig.update("services", stored.clone()).await.unwrap(),
-            stored
-        );
-    }
-    assert_eq!(rig.node_port_count(), 2);
-}
-
-#[tokio::test]
-async fn external_ips_of_earlier_releases_are_held_until_they_are_added_again() {
-    let rig = EngineFixture::start().await;
-    let external = json!({"externalIPs": ["192.0.2.9"]});
-    rig.create("services", service("new", &external))
-        .await
-        .unwrap();
-    let named = json!({"externalIPs": ["192.0.2.9"], "clusterIP": "10.96.0.7"});
-    for (name, spec) in [("plain", &external), ("named", &named)] {
-        let mut object = service(name, spec);
-        object["metadata"] = json!({"name": name, "namespace": "default", "uid": name});
-        let key = keys::object("", "services", Some("default"), name);
-        rig.store_directly(key, Some(object)).await;
-    }
-    let is_held = async |name| {
-        rig.reconcile().await;
-        let stored = rig.get("services", name).await.unwrap();
-        assert_eq!(stored["spec"]["externalIPs"], external["externalIPs"]);
-        stored["status"]["conditions"][0]["type"] == "ExternalIPsUnapproved"
-    };
-    assert!(is_held("plain").await && is_held("named").await && !is_held("new").await);
-    for spec in [json!({"externalIPs": null}), external.clone()] {
-        rig.merge("services", "plain", "", json!({"spec": spec}))
-            .await
-            .unwrap();
-    }
-    assert!(!is_held("plain").await);
-}
-
-#[tokio::test]
-async fn the_api_service_stays_headless_until_all_servers_are_upgraded() {
-    let rig = EngineFixture::start().await;
-    let mut old = service("kubernetes", &json!({"clusterIP": "None"}));
-    old["metadata"]["namespace"] = "default".into();
-    let key = keys::object("", "services", Some("default"), "kubernetes");
-    rig.store_directly(key, Some(old)).await;
-    let others = ["s2".to_owned(), "s3".to_owned()];
-    for (upgraded, address) in [("s2", "None"), ("s3", "10.96.0.1")] {
-        let plan = |staged: &mut StagedTxn| {
-            let mut objects = NetworkObjects::new(staged, (now(), 1));
-            objects.record_upgrade(upgraded);
-            objects.ensure(rig.engine.service_flags, &others)
-        };
-        write_if_changed(&rig.engine, (now(), rig.seed()), &plan)
-            .await
-            .unwrap();
-        let stored = rig.get("services", "kubernetes").await.unwrap();
-        assert_eq!(stored["spec"]["clusterIP"], address);
     }
 }
 

@@ -5,24 +5,23 @@ use manifests::wire::WAITS_FOR_ANNOTATION;
 use objects::keys;
 use serde_json::{Value, json};
 
-use super::rig::{EngineFixture, json_body, named, now, value};
-use crate::bootstrap::ensure_system_objects;
+use super::rig::{EngineFixture, json_body, named, value};
 use crate::call::RequestVerb::{self, Create, Delete, Get, Update};
 
-const INGRESSES: &str = "ingresses";
+pub(super) const INGRESSES: &str = "ingresses";
 const SERVICES: &str = "services";
 
-fn host(name: &str) -> Value {
+pub(super) fn host(name: &str) -> Value {
     json!({"rules": [{"host": name}]})
 }
 
-fn ingress_key(id: &str) -> bytes::Bytes {
+pub(super) fn ingress_key(id: &str) -> bytes::Bytes {
     let (namespace, name) = id.split_once('/').unwrap();
     keys::object("networking.k8s.io", INGRESSES, Some(namespace), name)
 }
 
 impl EngineFixture {
-    async fn with_teams() -> Self {
+    pub(super) async fn with_teams() -> Self {
         let rig = Self::start().await;
         for name in ["a", "b", "c"] {
             rig.create("namespaces", named(name, json!({})))
@@ -33,7 +32,13 @@ impl EngineFixture {
     }
 
     /// Sends a request about `NAMESPACE/NAME`. Returns what the object in the response waits for.
-    async fn claim(&self, verb: RequestVerb, plural: &str, id: &str, spec: Value) -> String {
+    pub(super) async fn claim(
+        &self,
+        verb: RequestVerb,
+        plural: &str,
+        id: &str,
+        spec: Value,
+    ) -> String {
         let (namespace, name) = id.split_once('/').unwrap();
         let reply = self.call(plural, Some(namespace), |call| {
             call.verb = verb;
@@ -47,7 +52,7 @@ impl EngineFixture {
         awaited.unwrap_or_default().to_owned()
     }
 
-    async fn waits(&self, plural: &str, id: &str) -> bool {
+    pub(super) async fn waits(&self, plural: &str, id: &str) -> bool {
         !self.claim(Get, plural, id, Value::Null).await.is_empty()
     }
 }
@@ -102,28 +107,6 @@ async fn concurrent_claims_succeed_and_one_namespace_wins() {
             .iter()
             .all(|own| own.is_empty() != awaited[12].is_empty())
     );
-}
-
-#[tokio::test]
-async fn an_upgrade_keeps_the_owners() {
-    let rig = EngineFixture::with_teams().await;
-    rig.store_directly(keys::shared_names_adopted(), None).await;
-    for (id, year) in [("a/new", 2025), ("b/old", 2024)] {
-        let (namespace, name) = id.split_once('/').unwrap();
-        let created = format!("{year}-01-01T00:00:00Z");
-        let metadata =
-            json!({"namespace": namespace, "name": name, "uid": id, "creationTimestamp": created});
-        let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": host("shop")});
-        rig.store_directly(ingress_key(id), Some(object)).await;
-    }
-    // An upgraded server takes a write while an older one still leads.
-    rig.claim(Update, INGRESSES, "a/new", host("shop")).await;
-    ensure_system_objects(&rig.engine, now(), 99).await.unwrap();
-    assert!(rig.waits(INGRESSES, "a/new").await && !rig.waits(INGRESSES, "b/old").await);
-    // An older server deletes the owner, and leaves its claim.
-    rig.store_directly(ingress_key("b/old"), None).await;
-    rig.reconcile().await;
-    assert!(!rig.waits(INGRESSES, "a/new").await);
 }
 
 #[tokio::test]

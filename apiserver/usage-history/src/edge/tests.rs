@@ -351,21 +351,13 @@ fn short_tasks_share_the_keys_of_the_database() {
 }
 
 #[test]
-fn a_downgrade_keeps_the_pools_and_another_upgrade_opens_what_is_left() {
-    let dir = TempDir::new().unwrap();
-    let mut worker = UsageWorker::new(options(&dir));
-    record(&mut worker, [0, 600]);
-    let copy = snapshot(&dir);
-    // Release 0.4.0 reads and writes only this part of the catalog.
-    let directory = options(&copy).usage_directory();
-    let bytes = directory.read_catalog().unwrap().unwrap().encode();
-    let (old, rest): (UsageCatalog, _) = postcard::take_from_bytes(&bytes).unwrap();
-    let written_by_old = &bytes[..bytes.len() - rest.len()];
-    assert_eq!(UsageCatalog::decode(written_by_old).unwrap(), old);
-    directory.write_catalog(&old).unwrap();
-    let mut worker = UsageWorker::new(options(&copy));
-    let history = pool(&mut worker, 0, 610);
-    assert_eq!((core_seconds(&history), history.warnings.len()), (20.0, 0));
+fn a_catalog_may_end_before_its_packed_segments() {
+    let mut catalog = UsageCatalog::default();
+    let pools = catalog.new_segment(UsageKind::Pool, 0, START);
+    catalog.segments.push(pools);
+    let mut bytes = catalog.encode();
+    assert_eq!(bytes.pop(), Some(0), "the length of that list");
+    assert_eq!(UsageCatalog::decode(&bytes), Some(catalog));
 }
 
 #[test]
@@ -378,7 +370,6 @@ fn unpacked_segments_of_tasks_are_read_and_merged() {
     let mut segment = catalog.new_segment(UsageKind::Task, 0, START);
     let mut head = UsageHead::default();
     head.add(&interval(START, &many_tasks()), usize::MAX);
-    // As release 0.4.0 wrote it.
     segment.is_packed = false;
     for (key, block) in head.blocks(&UsageScope::new(UsageKind::Task, None, None)) {
         database

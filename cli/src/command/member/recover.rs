@@ -35,6 +35,8 @@ pub(super) async fn run(args: Args) -> CliResult {
         CliError::new(format!("cannot recover {}", dir.display())).with_cause(error)
     };
     data_owner::act_as_owner(dir)?;
+    apiserver::check_data_dir(dir)
+        .map_err(|error| CliError::new("cannot recover the cluster").with_cause(error))?;
     let survivor = backup::open_survivor(dir).await.map_err(failed)?;
     let name = survivor.name().to_owned();
     if let Some(expected) = args.name.filter(|expected| *expected != name) {

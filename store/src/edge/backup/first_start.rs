@@ -47,7 +47,7 @@ pub(crate) async fn ensure_final_identity(
     )
     .await?;
     let closing = log.close_on_drop();
-    // Release 0.2.0 runs under the provisional id, which must then stay.
+    // A member that has run keeps its id and its state.
     let has_run = log.state().last.is_some_and(|(_, index)| index > 1);
     if !has_run && identity.cluster_id == restore.cluster_id {
         let members = formation::read_founders(dir).map_err(io_error_at(dir))?;

@@ -2,7 +2,7 @@
 //! in the transaction of their object. Each value has its own key, so the guard on that key keeps it
 //! unique on all replicas, and unrelated objects never conflict.
 
-mod queue;
+pub(crate) mod queue;
 
 pub mod shared_names;
 
@@ -167,7 +167,7 @@ fn parent_in(record: &Value) -> Option<ParentReference> {
     )
 }
 
-/// Returns the cluster's ranges. There are none until a leader of a release with Services has led.
+/// Returns the cluster's ranges. There are none until the first leader has stored them.
 pub fn ranges(staged: &mut StagedTxn) -> Option<ServiceRanges> {
     codec::from_value::<ServiceRanges>(&*staged.read(&keys::service_ranges())?).ok()
 }
@@ -209,7 +209,7 @@ pub(crate) fn release(staged: &mut StagedTxn, key: &Bytes, kept: &BTreeSet<Servi
         return;
     };
     for claim in ServiceClaim::all_of(&old).difference(kept) {
-        // A Service of an earlier release may name a value that another one has.
+        // `record` leaves a value that is not available to its owner.
         if claim.owner(staged) == Some(parent_of(&old)) {
             staged.remove(&claim.key());
             if let ServiceClaim::NodePort(number) = claim {
@@ -221,7 +221,7 @@ pub(crate) fn release(staged: &mut StagedTxn, key: &Bytes, kept: &BTreeSet<Servi
 
 /// Returns whether the Service that the record under `key` names has the recorded value, or `None`
 /// if it names no Service.
-pub fn is_in_use(staged: &mut StagedTxn, key: &Bytes) -> Option<bool> {
+pub(crate) fn is_in_use(staged: &mut StagedTxn, key: &Bytes) -> Option<bool> {
     let parent = parent_in(&*staged.read(key)?)?;
     if parent.group.is_some() || parent.resource != SERVICES {
         return None;

@@ -9,14 +9,13 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::networking::v1::ParentReference;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 use crate::draft;
 use crate::ids::IdSequence;
 use crate::kinds::network::claims::{self, ServiceClaim};
-use crate::kinds::network::service::{EXTERNAL_IPS_HELD, HEADLESS, ServiceSpecExt, normalize};
+use crate::kinds::network::service::{HEADLESS, ServiceSpecExt, normalize};
 use crate::service_ranges::ServiceRanges;
 use crate::staged_txn::StagedTxn;
 
@@ -29,7 +28,7 @@ const RANDOM_PROBES: usize = 32;
 const TASK_PORTS: Range<u32> = 31_000..32_001;
 
 /// Checks the values that a Service names, and assigns the missing ones. Before the cluster has
-/// ranges, the Service stays as it is, and [`adopt`] completes it later.
+/// ranges, the Service stays as it is, and a migration completes it.
 ///
 /// # Errors
 /// 422 for a value that is taken or outside its range, 500 if a range is full.
@@ -50,16 +49,6 @@ pub(super) fn assign(staged: &mut StagedTxn, service: &mut Service) -> Result<()
     allocator.fill(spec)
 }
 
-/// Completes a stored Service of an earlier release. It keeps the values that it names if they are
-/// available, and gets others if not.
-///
-/// # Errors
-/// 500 if a range is full.
-pub fn adopt(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) -> Result<(), StatusError> {
-    hold_external_ips(staged, key, now);
-    complete(staged, key, now, |_| {})
-}
-
 /// Gives a stored Service a cluster IP of the current range, in place of the one that it has.
 ///
 /// # Errors
@@ -70,7 +59,8 @@ pub fn readdress(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) -> Result<
     })
 }
 
-fn complete(
+/// Edits a stored Service. It keeps the values that it names if they are available, and gets others if not.
+pub(crate) fn complete(
     staged: &mut StagedTxn,
     key: &Bytes,
     now: Timestamp,
@@ -96,44 +86,6 @@ fn complete(
         staged.put(key, object);
     }
     Ok(())
-}
-
-/// Marks the `externalIPs` of a stored Service as unapproved, if its cluster IP is not recorded yet.
-/// An earlier release has stored it then, and let every author name any address.
-pub fn hold_external_ips(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) {
-    let Some(mut service) = staged
-        .read(key)
-        .and_then(|stored| draft::decode::<Service>(&stored).ok())
-    else {
-        return;
-    };
-    let spec = service.spec.clone().unwrap_or_default();
-    let is_routed = spec.has_cluster_ip() && spec.cluster_ip.as_deref() != Some(HEADLESS);
-    let has_external = spec.external_ips.is_some_and(|all| !all.is_empty());
-    if !is_routed || !has_external || claims::has_recorded_address(staged, &service) {
-        return;
-    }
-    let conditions = &mut service.status.get_or_insert_default().conditions;
-    let conditions = conditions.get_or_insert_default();
-    if conditions
-        .iter()
-        .any(|condition| condition.type_ == EXTERNAL_IPS_HELD)
-    {
-        return;
-    }
-    conditions.push(Condition {
-        type_: EXTERNAL_IPS_HELD.to_owned(),
-        status: "True".to_owned(),
-        reason: "StoredByEarlierRelease".to_owned(),
-        message: "the externalIPs get no traffic until they are removed and added again, which \
-                  needs the permission to use externalips"
-            .to_owned(),
-        last_transition_time: Time(now),
-        observed_generation: None,
-    });
-    let mut object = staged.read(key).as_deref().cloned().unwrap_or_default();
-    object["status"] = json!(service.status);
-    staged.put(key, object);
 }
 
 /// Finds free values for one Service.

@@ -6,8 +6,7 @@ use manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState}
 use manifests::kinds::recovery::{
     RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus, RestoreProgress,
 };
-use manifests::kinds::{Agent, AgentGroup, GROUP};
-use objects::keys;
+use manifests::kinds::{Agent, AgentGroup};
 
 use super::key_of;
 use crate::staged_txn::StagedTxn;
@@ -31,7 +30,7 @@ pub fn ensure_recorded(
     let is_restored = match status.cluster.replace(cluster.to_owned()) {
         Some(before) if before == cluster => return status,
         Some(_) => true,
-        None => has_only_foreign_agents(staged, cluster),
+        None => false,
     };
     status.restore = is_restored.then_some(RestoreProgress {
         at: MicroTime(context.now),
@@ -47,27 +46,8 @@ pub fn ensure_recorded(
         spec: RecoveryStateSpec {},
         status: Some(status.clone()),
     };
-    // A leader of a release up to 0.2.0 has not defined the kind.
-    if context
-        .registry
-        .by_plural(GROUP, "recoverystates")
-        .is_some()
-    {
-        put(staged, &key, &state);
-    }
+    put(staged, &key, &state);
     status
-}
-
-/// In a snapshot of a release up to 0.2.0, only the Agents have the id of their cluster.
-fn has_only_foreign_agents(staged: &StagedTxn, cluster: &str) -> bool {
-    let agents = staged
-        .stored_keys(&keys::resource_prefix(GROUP, "agents"))
-        .collect::<Vec<_>>();
-    let ids = agents
-        .iter()
-        .filter_map(|key| staged.peek::<Agent>(key)?.status?.cluster);
-    let mut ids = ids.peekable();
-    ids.peek().is_some() && ids.all(|id| id != cluster)
 }
 
 /// Returns the restore, if the cluster believes what this agent reports of the time before it. It does so

@@ -11,11 +11,11 @@ const QUEUED_MAX: usize = 1_024;
 /// The claim of one Ingress or Service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct NameClaim {
+pub(crate) struct NameClaim {
     pub(super) namespace: String,
     /// The name of the object.
     pub(super) object: String,
-    pub(super) name: SharedName,
+    pub(crate) name: SharedName,
     /// For a port: whether its address was that of an agent when the claim was made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_on_agent: bool,
@@ -23,8 +23,8 @@ pub(super) struct NameClaim {
 
 /// The stored record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NameClaimQueue {
-    pub(super) claims: Vec<NameClaim>,
+pub(crate) struct NameClaimQueue {
+    pub(crate) claims: Vec<NameClaim>,
 }
 
 impl NameClaim {

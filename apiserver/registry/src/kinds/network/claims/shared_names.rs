@@ -22,12 +22,8 @@ use crate::staged_txn::StagedTxn;
 
 /// Records the claims of an Ingress or a Service that is about to be stored under `key`.
 pub(crate) fn record(staged: &mut StagedTxn, key: &Bytes, object: &mut Value) {
-    let wanted = names_of(key, object);
-    // Until a leader has adopted the stored objects, a write would get ahead of the present owners.
-    if wanted.is_empty() || staged.read(&keys::shared_names_adopted()).is_some() {
-        update_queues(staged, key, &wanted);
-        annotate(staged, key, object);
-    }
+    update_queues(staged, key, &names_of(key, object));
+    annotate(staged, key, object);
 }
 
 /// Removes the claims of the object that is stored under `key`.
@@ -35,20 +31,12 @@ pub(crate) fn release(staged: &mut StagedTxn, key: &Bytes) {
     update_queues(staged, key, &BTreeSet::new());
 }
 
-/// Records the claims of a stored object, which a server of an earlier release may have written.
-pub fn adopt(staged: &mut StagedTxn, key: &Bytes) {
-    if let Some(stored) = staged.read(key) {
-        update_queues(staged, key, &names_of(key, &stored));
-        refresh(staged, key);
-    }
-}
-
 /// Returns true if a Service other than this one claims the number on an agent's address.
 pub(super) fn is_port_claimed(staged: &mut StagedTxn, number: i32, service: (&str, &str)) -> bool {
     let mut claims = read_queue(staged, &keys::shared_port(number))
         .claims
         .into_iter();
-    claims.any(|claim| claim.is_on_agent && !claim.is_of(service) && is_current(staged, &claim))
+    claims.any(|claim| claim.is_on_agent && !claim.is_of(service))
 }
 
 /// Updates the Services that waited for a node port which has just been freed.
@@ -59,7 +47,7 @@ pub(super) fn on_node_port_freed(staged: &mut StagedTxn, number: i32) {
 }
 
 /// Replaces the claims of the object under `key`, and updates the objects that get a name by that.
-fn update_queues(staged: &mut StagedTxn, key: &Bytes, wanted: &BTreeSet<SharedName>) {
+pub(crate) fn update_queues(staged: &mut StagedTxn, key: &Bytes, wanted: &BTreeSet<SharedName>) {
     let stored = staged.read(key).map(|stored| names_of(key, &stored));
     let mut by_queue: BTreeMap<Bytes, Vec<&SharedName>> = BTreeMap::new();
     by_queue.extend((stored.iter().flatten()).map(|name| (queue_key(name), Vec::new())));
@@ -108,27 +96,11 @@ fn set_claims(
         }
     }
     let is_dropped = |claim: &mut NameClaim| claim.is_of(object) && !names.contains(&&claim.name);
-    let mut removed: Vec<NameClaim> = queue.claims.extract_if(.., is_dropped).collect();
-    for name in names {
-        while let Some(at) = (queue.position(object, name)).and_then(|own| queue.blocker(own))
-            && !is_current(staged, &queue.claims[at])
-        {
-            removed.push(queue.claims.remove(at));
-        }
-    }
-    removed
-}
-
-/// False if a server of an earlier release has changed or deleted the object without its claim. The
-/// read needs no guard, because this release changes the queue together with the object.
-fn is_current(staged: &StagedTxn, claim: &NameClaim) -> bool {
-    let key = object_key(claim);
-    let object = staged.peek::<Value>(&key);
-    object.is_some_and(|object| names_of(&key, &object).contains(&claim.name))
+    queue.claims.extract_if(.., is_dropped).collect()
 }
 
 /// Brings the annotation of a stored object up to date.
-fn refresh(staged: &mut StagedTxn, key: &Bytes) {
+pub(crate) fn refresh(staged: &mut StagedTxn, key: &Bytes) {
     let Some(stored) = staged.read(key) else {
         return;
     };
@@ -172,7 +144,7 @@ fn is_granted(staged: &mut StagedTxn, object: (&str, &str), name: &SharedName) -
 }
 
 /// Returns the names that an Ingress or a Service claims.
-fn names_of(key: &Bytes, object: &Value) -> BTreeSet<SharedName> {
+pub(crate) fn names_of(key: &Bytes, object: &Value) -> BTreeSet<SharedName> {
     if keys::parse(key).is_some_and(|parts| parts.plural == SERVICES) {
         let service = codec::from_value::<Service>(object).ok();
         return service.as_ref().map(ports_of).unwrap_or_default();
@@ -241,7 +213,7 @@ fn queue_key(name: &SharedName) -> Bytes {
     }
 }
 
-fn object_key(claim: &NameClaim) -> Bytes {
+pub(crate) fn object_key(claim: &NameClaim) -> Bytes {
     let (group, plural) = match claim.name {
         SharedName::Host(_) => (Ingress::GROUP, Ingress::URL_PATH_SEGMENT),
         SharedName::LoadBalancer(_) | SharedName::ExternalIp(_) => ("", SERVICES),
