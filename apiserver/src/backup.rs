@@ -9,9 +9,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use objects::keys;
+use objects::{keys, metadata, object};
 use registry::migrations::copy::migrate_copies;
-use registry::migrations::version::VersionRecord;
+pub use registry::migrations::version::VersionRecord;
 use registry::vault::Vault;
 pub use registry::vault::seal::DataKey;
 use store::KvItem;
@@ -21,7 +21,7 @@ pub use store::backup::{BackupSummary, RecoverError, SurvivingMember};
 use crate::ambient;
 use crate::migrations::directory::{self, DataVersionError};
 use crate::pki::PkiError;
-use export::NamespaceExport;
+use export::{ExportedObject, NamespaceExport};
 pub use key::KeyDirs;
 use key::{BackupKey, ClusterKeys};
 
@@ -248,6 +248,37 @@ pub fn export(
     }
     migrate_copies(&mut items, version.finished_step, ambient::now());
     export::namespace(&items, namespace, kinds)
+}
+
+/// Migrates the objects that the backup in `dir` has saved at `version`.
+///
+/// # Errors
+/// That is a later version than this program's.
+pub fn migrate_objects(
+    dir: &Path,
+    objects: &mut [ExportedObject],
+    version: VersionRecord,
+) -> Result<(), DataVersionError> {
+    directory::check_version(dir, version.version)?;
+    let stored = |saved: &ExportedObject| {
+        let namespace = saved.object["metadata"]["namespace"].as_str();
+        let name = metadata::text(&saved.object, "name");
+        KvItem {
+            key: keys::object(&saved.group, &saved.plural, namespace, name),
+            value: object::encode(&saved.object),
+            create_revision: 0,
+            mod_revision: 0,
+            version: 0,
+        }
+    };
+    let mut items = Vec::from_iter(objects.iter().map(stored));
+    migrate_copies(&mut items, version.finished_step, ambient::now());
+    for (saved, item) in objects.iter_mut().zip(items) {
+        if item.value != object::encode(&saved.object) {
+            saved.object = object::decode(&item);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the chunks of a snapshot of a stopped server. It contains keys if the server has a backup

@@ -8,21 +8,20 @@ pub mod version;
 
 pub mod copy;
 
-mod nodes;
-mod offer_minimums;
-mod owners;
-mod recovery_state;
-mod service_addresses;
-mod shared_names;
-
 mod array_annotations;
 mod auth_snippets;
 mod claim_records;
 mod expanded_commands;
 mod login_times;
 mod member_records;
+mod nodes;
+mod offer_minimums;
+mod owners;
+mod recovery_state;
 mod role_pools;
 mod run_terms;
+mod service_addresses;
+mod shared_names;
 mod statuses;
 pub(crate) mod stop_digest;
 mod unchecked_uids;
@@ -49,7 +48,6 @@ const TO_BASELINE: &[Step] = &[
     service_addresses::ASSIGN_MISSING,
     shared_names::DROP_STALE,
     shared_names::RECORD,
-    // One step on each line.
     unchecked_uids::STEP,
     auth_snippets::STEP,
     run_terms::STEP,
@@ -64,11 +62,7 @@ const TO_BASELINE: &[Step] = &[
 ];
 
 /// These need servers of the release after 0.5.0.
-const TO_VERSION_4: &[Step] = &[
-    // One step on each line.
-    stop_digest::STEP,
-    expanded_commands::STEP,
-];
+const TO_VERSION_4: &[Step] = &[stop_digest::STEP, expanded_commands::STEP];
 
 /// A step's number is its position in this table, and clusters have stored those numbers. So a released
 /// list never changes, and a new step goes at the end.
@@ -82,6 +76,9 @@ const VERSIONS: [(DataVersion, &[Step]); 2] = [
 pub struct Step {
     /// What it migrates, for the log.
     pub name: &'static str,
+    /// Whether the objects of an export or a namespace backup get it too. It then changes what users
+    /// write, and must not take the absence of another object for a fact.
+    pub runs_on_copies: bool,
     /// Returns the keys of the objects that may need it, in the order in which they get it.
     pub keys: fn(&StoreView) -> Vec<Bytes>,
     /// Migrates one object, which may be gone. It writes nothing if there is nothing to do.

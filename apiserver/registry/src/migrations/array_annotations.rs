@@ -16,6 +16,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the annotations of arrays",
+    runs_on_copies: true,
     keys: |view| [keys_of(view, "batch", "jobs"), keys_of(view, "", "pods")].concat(),
     migrate,
 };

@@ -16,6 +16,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "semicolons in the auth-snippet of Ingresses",
+    runs_on_copies: true,
     keys: |view| keys_of(view, "networking.k8s.io", "ingresses"),
     migrate,
 };

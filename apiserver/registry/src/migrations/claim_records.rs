@@ -18,6 +18,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the claims of local volumes",
+    runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "volumes"),
     migrate,
 };

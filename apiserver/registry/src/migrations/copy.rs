@@ -11,10 +11,10 @@ use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
-/// Runs the steps after `finished_step` on these stored objects. What a step derives from
-/// them is left out, because the cluster that gets them derives it again.
+/// Runs the steps after `finished_step` on these stored objects.
 pub fn migrate_copies(items: &mut [KvItem], finished_step: usize, now: Timestamp) {
-    let steps = Vec::from_iter(steps_up_to(DataVersion::CURRENT).skip(finished_step));
+    let missing = steps_up_to(DataVersion::CURRENT).skip(finished_step);
+    let steps = Vec::from_iter(missing.filter(|(_, step)| step.runs_on_copies));
     if steps.is_empty() {
         return;
     }

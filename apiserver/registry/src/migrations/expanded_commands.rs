@@ -21,6 +21,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the commands that rely on expansion",
+    runs_on_copies: true,
     keys: |view| {
         [
             keys_of(view, GROUP, "taskgroups"),

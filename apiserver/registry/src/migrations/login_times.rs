@@ -15,6 +15,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "issue times of logins",
+    runs_on_copies: true,
     keys: |view| keys_of(view, "", "secrets"),
     migrate,
 };

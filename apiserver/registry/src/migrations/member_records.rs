@@ -17,6 +17,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the member records of task groups",
+    runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "taskgroups"),
     migrate,
 };

@@ -12,6 +12,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "Nodes of Agents",
+    runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "agents"),
     migrate,
 };

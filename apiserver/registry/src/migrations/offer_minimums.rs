@@ -14,6 +14,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "offer filters of Mesos frameworks",
+    runs_on_copies: true,
     keys: |view| keys_of(view, GROUP, "frameworks"),
     migrate,
 };

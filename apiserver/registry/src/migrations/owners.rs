@@ -16,6 +16,7 @@ use crate::verbs::paired::derived::{mark_task, mark_volume};
 
 pub(super) const STEP: Step = Step {
     name: "owners of derived objects",
+    runs_on_copies: false,
     keys: unmarked,
     migrate: |staged, _, key| {
         mark(staged, key);

@@ -17,6 +17,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the cluster's id",
+    runs_on_copies: false,
     keys: |_| {
         vec![keys::object(
             GROUP,

@@ -22,6 +22,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "pools of Mesos roles",
+    runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "frameworks"),
     migrate,
 };

@@ -17,6 +17,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the digests, resources and time limits of runs",
+    runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "tasks"),
     migrate,
 };

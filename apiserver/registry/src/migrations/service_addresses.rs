@@ -18,6 +18,7 @@ use crate::staged_txn::StagedTxn;
 /// A server of such a build deleted a Service without its records.
 pub(super) const FREE_UNUSED: Step = Step {
     name: "addresses of deleted Services",
+    runs_on_copies: false,
     keys: |view| {
         let mut records = keys_of(view, "networking.k8s.io", "ipaddresses");
         records.extend(view.keys(keys::NODE_PORTS).map(|(key, _)| key));
@@ -34,6 +35,7 @@ pub(super) const FREE_UNUSED: Step = Step {
 /// Comes before any value is assigned. Of two Services that name the same value, the older keeps it.
 pub(super) const RECORD_NAMED: Step = Step {
     name: "addresses that Services name",
+    runs_on_copies: false,
     keys: services_oldest_first,
     migrate: |staged, context, key| {
         hold_external_ips(staged, key, context.now);
@@ -46,6 +48,7 @@ pub(super) const RECORD_NAMED: Step = Step {
 
 pub(super) const ASSIGN_MISSING: Step = Step {
     name: "addresses that Services lack",
+    runs_on_copies: false,
     keys: services_oldest_first,
     migrate: |staged, context, key| allocation::complete(staged, key, context.now, |_| {}),
 };

@@ -17,6 +17,7 @@ const RECORDED: &[u8] = b"/shared-names-adopted";
 
 pub(super) const DROP_STALE: Step = Step {
     name: "stale claims on hosts and ports",
+    runs_on_copies: false,
     keys: |view| {
         let queues = view
             .keys(b"/shared-hosts/")
@@ -31,6 +32,7 @@ pub(super) const DROP_STALE: Step = Step {
 
 pub(super) const RECORD: Step = Step {
     name: "claims on hosts and ports",
+    runs_on_copies: false,
     keys: claimants_oldest_first,
     migrate: |staged, _, key| {
         if let Some(stored) = staged.read(key) {

@@ -21,6 +21,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "the digests of evicted runs",
+    runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "tasks"),
     migrate,
 };

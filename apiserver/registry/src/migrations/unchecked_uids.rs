@@ -17,6 +17,7 @@ use crate::write::WriteContext;
 
 pub(super) const STEP: Step = Step {
     name: "unchecked uids of namespaces",
+    runs_on_copies: false,
     keys: |view| keys_of(view, "", "namespaces"),
     migrate,
 };

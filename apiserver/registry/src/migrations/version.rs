@@ -29,6 +29,15 @@ struct Announcement {
 }
 
 impl VersionRecord {
+    /// Returns the record of data that this program has nothing to migrate in.
+    #[must_use]
+    pub fn current() -> Self {
+        Self {
+            version: DataVersion::CURRENT,
+            finished_step: steps_up_to(DataVersion::CURRENT).count(),
+        }
+    }
+
     /// Returns the record in a view.
     #[must_use]
     pub fn stored(view: &StoreView) -> Self {
@@ -65,11 +74,7 @@ pub fn initialize(staged: &mut StagedTxn) {
         return;
     }
 
-    let record = VersionRecord {
-        version: DataVersion::CURRENT,
-        finished_step: steps_up_to(DataVersion::CURRENT).count(),
-    };
-    record.put(staged);
+    VersionRecord::current().put(staged);
 }
 
 /// Whether steps of [`DataVersion::BASELINE`] may still have objects to migrate.

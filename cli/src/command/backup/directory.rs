@@ -12,8 +12,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::DataKey;
 use apiserver::backup::export::{ExportedObject, NamespaceExport};
+use apiserver::backup::{DataKey, VersionRecord, migrate_objects};
 use flate2::CrcReader;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -52,6 +52,8 @@ pub(super) struct BackupIndex {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) missing: BTreeMap<String, String>,
     pub(super) objects: Vec<ExportedObject>,
+    /// The migrations that the objects have passed.
+    pub(super) data_version: VersionRecord,
     /// The claims that had data, by name.
     pub(super) claims: BTreeMap<String, SavedClaim>,
     pub(super) images: Vec<ArchivedImage>,
@@ -103,6 +105,7 @@ impl BackupIndex {
         Ok(Self {
             namespace: namespace.to_owned(),
             objects: export.objects,
+            data_version: VersionRecord::current(),
             claims,
             warnings: warnings
                 .map(|(text, names)| warning_line(text, names))
@@ -232,7 +235,11 @@ impl BackupDirectory {
         let undecodable = |error| invalid("cannot be decoded").with_cause(error);
         let mut index = codec::from_slice(&json).map_err(undecodable)?;
         migrations::migrate(&mut index).map_err(invalid)?;
-        codec::from_value(&index).map_err(undecodable)
+        let mut index: BackupIndex = codec::from_value(&index).map_err(undecodable)?;
+        migrate_objects(&self.path, &mut index.objects, index.data_version)
+            .map_err(|error| CliError::new("cannot use the backup").with_cause(error))?;
+        index.data_version = VersionRecord::current();
+        Ok(Some(index))
     }
 
     pub(super) async fn write_index(&self, index: &BackupIndex) -> CliResult {
@@ -366,6 +373,41 @@ mod tests {
         let other = open(KEY.repeat(2).as_bytes()).unwrap().read_index();
         assert!(other.unwrap_err().text().contains("another key"));
         assert!(open(b"password").is_err());
+    }
+
+    #[tokio::test]
+    async fn saved_objects_pass_the_migrations_that_they_lack() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("key"), KEY).unwrap();
+        let dir = BackupDirectory::new(root.path(), &root.path().join("key")).unwrap();
+        let task = serde_json::json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"namespace": "shop", "name": "t"},
+            "spec": {"framework": "f", "command": ["echo", "$$$$"], "maxRunTime": "1h"},
+        });
+        let mut index = BackupIndex::default();
+        index.objects.push(ExportedObject {
+            group: "stoa.dev".to_owned(),
+            plural: "tasks".to_owned(),
+            object: task.clone(),
+        });
+        for (version, is_changed) in [
+            (VersionRecord::default(), true),
+            (VersionRecord::current(), false),
+        ] {
+            index.data_version = version;
+            dir.write_index(&index).await.unwrap();
+            let read = dir.read_parts().unwrap();
+            assert_eq!(read.objects[0].object["spec"] != task["spec"], is_changed);
+        }
+
+        index.data_version.version.0 += 1;
+        dir.write_index(&index).await.unwrap();
+        assert!(
+            dir.read_parts()
+                .unwrap_err()
+                .text()
+                .contains("data version")
+        );
     }
 
     #[tokio::test]

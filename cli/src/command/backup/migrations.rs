@@ -3,12 +3,13 @@
 //!
 //! The index's `version` is the number of steps that it needs no more. Releases 0.4.0 and 0.5.0 wrote none.
 
-use serde_json::{Map, Value};
+use apiserver::backup::VersionRecord;
+use serde_json::{Map, Value, json};
 
 const VERSION: &str = "version";
 
 /// Only ever appended to.
-const STEPS: [fn(&mut Map<String, Value>); 1] = [record_the_end];
+const STEPS: [fn(&mut Map<String, Value>); 2] = [record_the_end, record_the_data_version];
 
 /// Runs the steps that an index lacks. The error completes "the index ...".
 pub(super) fn migrate(index: &mut Value) -> Result<(), &'static str> {
@@ -32,10 +33,14 @@ fn record_the_end(index: &mut Map<String, Value>) {
     index.entry("hasEnded").or_insert(Value::Bool(is_complete));
 }
 
+/// The objects of 0.4.0 and 0.5.0 have passed none of the servers' steps.
+fn record_the_data_version(index: &mut Map<String, Value>) {
+    index.insert("dataVersion".to_owned(), json!(VersionRecord::default()));
+}
+
 #[cfg(test)]
 mod tests {
     use manifests::codec;
-    use serde_json::json;
 
     use super::super::directory::BackupIndex;
     use super::*;
