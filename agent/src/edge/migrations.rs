@@ -15,6 +15,7 @@ mod record_files;
 mod shrunk_volumes;
 mod volume_records;
 
+pub(crate) mod last_release;
 mod old_supervisors;
 
 use std::fs;
@@ -65,8 +66,8 @@ pub enum AgentMigrationError {
     InvalidVersion(String),
     /// These runs have a supervisor that this release cannot direct. The directory is left untouched.
     #[error(
-        "a release before 0.5.0 started these runs, and they still run: {}. Start the agent of the \
-         release that was installed before, drain this host, and upgrade it then",
+        "a release before 0.5.0 started these runs, and they still run: {}. Wait until they \
+         have ended, or stop this host's tasks with `stoa agent shutdown`",
         .0.join(", ")
     )]
     OldSupervisors(Vec<String>),

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use runtime::container_spec::{ContainerHistory, ProcessRecord, RestartRules};
 use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
+use runtime::edge::files::{unless_corrupt, write_atomic};
 use runtime::edge::process::follow;
 use serde_json::Value;
 
@@ -18,6 +18,12 @@ pub(super) const STEP: Step = Step {
 
 fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
     for run in runs_with_file(data_dir, "spec.json")? {
+        // A live supervisor is of a later release, and writes these records itself.
+        if let Some(claim) = unless_corrupt(run.read_claim())?.flatten()
+            && follow::is_supervised(&claim)?
+        {
+            continue;
+        }
         let spec = follow::spec_or_default(&run)?;
         let Some(containers) = &spec.container_spec else {
             continue;
@@ -48,7 +54,7 @@ fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns `None` for a corrupt record, and for that of a later supervisor, which may be alive.
+/// Returns `None` for a corrupt record, and for that of a later supervisor.
 fn decode_undirected(json: &[u8]) -> Option<ProcessRecord> {
     let record: Value = serde_json::from_slice(json).ok()?;
     if record["isDirected"] == true {

@@ -188,6 +188,10 @@ impl ServiceNetwork {
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     missing_since.get_or_insert_with(Instant::now).elapsed() > RANGE_TIMEOUT
                 }
+                Err(kube::Error::Api(status)) if status.code == 403 => {
+                    warn!("cannot read the range of cluster IPs: {}", status.message);
+                    false
+                }
                 Err(error) => {
                     debug!(error = %error_chain(&error), "cannot read the range of cluster IPs");
                     false

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::{CLOSE_TIMEOUT, StreamRejection, StreamingClient, accept_websocket};
+use crate::edge::migrations::last_release;
 use crate::edge::volume::{PersistentVolumes, TransferDirection, TransferRequest, TransferStreams};
 
 /// A client that transfers nothing for this long loses its snapshot, or stops delaying tasks.
@@ -33,6 +34,7 @@ const WARNINGS_MAX: u64 = 20;
 pub(crate) fn router(volumes: Arc<PersistentVolumes>) -> Router {
     Router::new()
         .route("/v1/volumes/transfer", get(handle))
+        .route(last_release::BOUNDED_TRANSFER_ROUTE, get(handle))
         .with_state(volumes)
 }
 

@@ -17,6 +17,7 @@ use super::address::AddressTracker;
 use super::instance::AgentInstance;
 use super::shutdown_notice;
 use crate::edge::http::kubelet_port::KubeletPortStatus;
+use crate::edge::migrations::last_release;
 
 /// The host information that the agent publishes in its Agent object.
 #[derive(Clone, Debug)]
@@ -143,6 +144,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         json!(registration.not_enforced)
     };
     let mut abilities = host::features().abilities();
+    last_release::add_implied_abilities(&mut abilities);
     abilities.extend(registration.ingress_listeners.first().map(|_| "Ingress"));
     abilities.extend(registration.has_network_probes.then_some(NETWORK_PROBES));
     let kept = before.map_or(&[][..], |status| &status.extended_resources);
