@@ -47,6 +47,13 @@ pub(crate) fn args_with_config(
     let mut words = words.to_vec();
     for (key, value) in &read(file)? {
         if !given(&key.replace('-', "_")) {
+            // It reads like "turned off", but would name a directory or a host.
+            if matches!(&flag_values(value)[..], [text] if text.eq_ignore_ascii_case("false"))
+                && takes_value(command, key)
+            {
+                let problem = format!("{}: `{key}` takes a value, not false", file.display());
+                return Err(CliError::usage(problem).hint("remove that line to get the default"));
+            }
             words.extend(
                 to_flags(command, key, value)
                     .into_iter()
@@ -105,11 +112,14 @@ fn read(file: &Path) -> CliResult<Map<String, Value>> {
     }
 }
 
+fn takes_value(command: &Command, key: &str) -> bool {
+    let mut flags = command.get_arguments();
+    !flags.any(|flag| flag.get_long() == Some(key) && !flag.get_action().takes_values())
+}
+
 /// Converts one entry to flags of `command`. clap rejects what does not fit.
 fn to_flags(command: &Command, key: &str, value: &Value) -> Vec<String> {
-    let mut flags = command.get_arguments();
-    let is_switch =
-        flags.any(|flag| flag.get_long() == Some(key) && !flag.get_action().takes_values());
+    let is_switch = !takes_value(command, key);
     let words = flag_values(value).into_iter().filter_map(|text| {
         match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" if is_switch => Some(format!("--{key}")),
@@ -162,6 +172,22 @@ mod tests {
             assert_eq!(flags_of(&file), expected);
         }
         assert_eq!(flags_of("attribute: {a: }\ntoken:"), "--attribute=a=");
+    }
+
+    #[test]
+    fn false_is_no_value() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "data-dir: false").unwrap();
+        let words = [
+            "stoa".into(),
+            "agent".into(),
+            "--config".into(),
+            file.path().into(),
+        ];
+        let cli = crate::args::Cli::command();
+        let matches = cli.clone().ignore_errors(true).get_matches_from(&words);
+        let error = args_with_config(&cli, &words, &matches).unwrap_err();
+        assert!(error.text().contains("`data-dir` takes a value"));
     }
 
     #[test]
