@@ -99,11 +99,14 @@ fn init_probes(
     container: &Container,
     spec: &EnclosingSpec<'_>,
 ) {
-    if sizes::is_sidecar(container) {
-        probes::validate(causes, path, container, spec.grace_s);
-    } else {
+    let is_sidecar = sizes::is_sidecar(container);
+    if !is_sidecar {
         let text = "may not be set for init containers without restartPolicy=Always";
         probes::forbid(causes, path, container, text);
+    }
+    // An update may keep the error above, and the probes of a stored Task can be edited.
+    if is_sidecar || spec.kind == SpecKind::Task {
+        probes::validate(causes, path, container, spec.grace_s);
     }
 }
 

@@ -221,7 +221,11 @@ fn downward_files(
             (None, Some(field)) => {
                 env::resource_field_ref(causes, &format!("{path}.resourceFieldRef"), field, kind)
             }
-            (Some(_), Some(_)) => {
+            (Some(field), Some(_)) => {
+                // An update may keep the error below, and the agent then reads this reference.
+                if kind == SpecKind::Task {
+                    env::field_ref(causes, &format!("{path}.fieldRef"), field, &FILE_FIELDS);
+                }
                 let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 causes.invalid(path, "resource", text);
             }

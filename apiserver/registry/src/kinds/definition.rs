@@ -184,15 +184,7 @@ fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
         let text = "must be spec.names.plural+\".\"+spec.group";
         causes.push(StatusCause::invalid("metadata.name", &name.into(), text));
     }
-    let mut wrong = definition::check_spec(&object["spec"]);
-    if !wrong.is_empty()
-        && let Some(old) = old
-    {
-        // Ratcheting: an error that the stored definition has does not block other changes.
-        let known = definition::check_spec(&old["spec"]);
-        StatusCause::retain_new(&mut wrong, &known);
-    }
-    causes.extend(wrong);
+    causes.extend(definition::check_spec(&object["spec"]));
     if let Some(old) = old {
         causes.extend(check_immutable(&crd.spec, &partial::read(old)));
     }

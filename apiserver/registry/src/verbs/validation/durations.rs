@@ -1,15 +1,17 @@
 //! Stores the durations of fields and annotations with short units, however they were written.
 
+use k8s_openapi::api::core::v1::Pod;
 use manifests::duration::{normalize_fields, normalize_text};
-use objects::registry::{ResourceDescriptor, ResourceOrigin};
+use objects::registry::ResourceDescriptor;
 use serde_json::Value;
 
 use super::is_stoa_kind;
 use crate::kinds::pod::task::PodAnnotations;
 
 pub(super) fn normalize(resource: &ResourceDescriptor, object: &mut Value) {
-    if resource.origin == ResourceOrigin::BuiltIn {
-        let annotations = pod_annotations(&resource.kind).and_then(|path| object.pointer_mut(path));
+    // A template stays as it is written, because that of a Job cannot change. Its Pods pass here.
+    if resource.is::<Pod>() {
+        let annotations = object.pointer_mut("/metadata/annotations");
         let expected = annotations.and_then(|all| all.get_mut(PodAnnotations::EXPECTED_DURATION));
         if let Some(Value::String(text)) = expected {
             normalize_text(text);
@@ -18,22 +20,6 @@ pub(super) fn normalize(resource: &ResourceDescriptor, object: &mut Value) {
         && let Some(schema) = resource.schema()
     {
         normalize_fields(schema, object);
-    }
-}
-
-/// Returns the pointer to the annotations that a Pod gets from an object of this kind.
-fn pod_annotations(kind: &str) -> Option<&'static str> {
-    match kind {
-        "Pod" => Some("/metadata/annotations"),
-        "CronJob" => Some("/spec/jobTemplate/spec/template/metadata/annotations"),
-        "PodTemplate" => Some("/template/metadata/annotations"),
-        "DaemonSet"
-        | "Deployment"
-        | "Job"
-        | "ReplicaSet"
-        | "ReplicationController"
-        | "StatefulSet" => Some("/spec/template/metadata/annotations"),
-        _ => None,
     }
 }
 
@@ -58,13 +44,11 @@ mod tests {
     }
 
     #[test]
-    fn an_annotation_of_a_template_is_stored_with_short_units() {
-        let job = |text: &str| {
-            let metadata = json!({"annotations": {"stoa.dev/expected-duration": text}});
-            json!({"spec": {"template": {"metadata": metadata}}})
-        };
-        let mut written = job("90min");
-        normalize(&testing::resource("Job"), &mut written);
-        assert_eq!(written, job("1h30m"));
+    fn an_annotation_of_a_pod_is_stored_with_short_units() {
+        let pod =
+            |text: &str| json!({"metadata": {"annotations": {"stoa.dev/expected-duration": text}}});
+        let mut written = pod("90min");
+        normalize(testing::resource("Pod"), &mut written);
+        assert_eq!(written, pod("1h30m"));
     }
 }
