@@ -115,23 +115,26 @@ async fn migrate_batch(
     step: &Step,
     batch: &[Bytes],
 ) -> Result<(), StatusError> {
-    if commit(engine, step, batch).await?.is_ok() {
+    if let Migrated::All = commit(engine, step, batch).await? {
         return Ok(());
     }
     for key in batch {
-        if let Err(failure) = commit(engine, step, std::slice::from_ref(key)).await? {
+        if let Migrated::Refused(failure) = commit(engine, step, std::slice::from_ref(key)).await? {
             tracing::warn!(name = step.name, ?key, %failure, "an object cannot be migrated");
         }
     }
     Ok(())
 }
 
-/// Migrates the objects in one transaction. The inner error is a refusal that a retry would repeat.
-async fn commit(
-    engine: &ApiEngine,
-    step: &Step,
-    keys: &[Bytes],
-) -> Result<Result<(), StatusError>, StatusError> {
+/// The outcome of one transaction of a step.
+enum Migrated {
+    All,
+    /// A retry would fail in the same way.
+    Refused(StatusError),
+}
+
+/// Migrates the objects in one transaction.
+async fn commit(engine: &ApiEngine, step: &Step, keys: &[Bytes]) -> Result<Migrated, StatusError> {
     let is_refused = AtomicBool::new(false);
     let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
         let planned = keys
@@ -146,11 +149,11 @@ async fn commit(
     };
     let request = WriteRequest::internal(ambient::now(), ambient::seed());
     match engine.write(&request, &plan).await {
-        Ok(_) => Ok(Ok(())),
-        // The step's error is final only if the engine has confirmed its view.
+        Ok(_) => Ok(Migrated::All),
+        // The server is busy or has no leader, or the outcome is unknown.
         Err(failure) if matches!(failure.code(), 429 | 503 | 504) => Err(failure),
         Err(failure) if failure.code() < 500 || is_refused.load(Ordering::Relaxed) => {
-            Ok(Err(failure))
+            Ok(Migrated::Refused(failure))
         }
         Err(failure) => Err(failure),
     }

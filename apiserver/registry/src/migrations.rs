@@ -55,14 +55,18 @@ const TO_BASELINE: &[Step] = &[
     array_annotations::STEP,
     statuses::STEP,
     claim_records::STEP,
-    expanded_commands::STEP,
+    expanded_commands::TASKS,
     login_times::STEP,
     offer_minimums::STEP,
     role_pools::STEP,
 ];
 
 /// These need servers of the release after 0.5.0.
-const TO_VERSION_4: &[Step] = &[stop_digest::STEP, expanded_commands::STEP];
+const TO_VERSION_4: &[Step] = &[
+    stop_digest::STEP,
+    expanded_commands::GROUPS,
+    expanded_commands::TASKS,
+];
 
 /// A step's number is its position in this table, and clusters have stored those numbers. So a released
 /// list never changes, and a new step goes at the end.

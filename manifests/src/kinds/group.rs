@@ -153,7 +153,11 @@ impl GroupMember {
     #[must_use]
     pub fn digest(&self) -> String {
         let defaults = json!(TaskSpec::default());
-        let fields = self.fields();
+        let mut fields = self.fields();
+        // A migration adds it, and applying the same manifest again removes it. Neither is an edit.
+        if fields.get("lifecycle") == Some(&json!({})) {
+            fields.remove("lifecycle");
+        }
         let fields = fields
             .iter()
             .filter(|(name, value)| defaults[name.as_str()] != **value);

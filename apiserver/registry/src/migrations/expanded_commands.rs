@@ -5,47 +5,36 @@
 //! again. So the task gets an empty `lifecycle` instead. That turns the expansion on under every agent,
 //! does nothing else, and is not part of the digest.
 //!
-//! The step is in both lists. The first pass comes before anything is placed. The second one covers what
-//! was submitted while the servers were being upgraded.
+//! The step for Tasks is in both lists. The first pass comes before anything is placed. The second one
+//! covers what was submitted while the servers were being upgraded. Groups wait for the second, because a
+//! leader of 0.5.0 would take the change of an entry for an edit, and run ended members again.
 
-use bytes::Bytes;
 use manifests::codec;
 use manifests::kinds::{GROUP, GroupMember, TaskSpec, escape_references};
-use objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};
-use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_spec;
-use crate::write::WriteContext;
 
-pub(super) const STEP: Step = Step {
+pub(super) const TASKS: Step = Step {
     name: "the commands that rely on expansion",
     runs_on_copies: true,
-    keys: |view| {
-        [
-            keys_of(view, GROUP, "taskgroups"),
-            keys_of(view, GROUP, "tasks"),
-        ]
-        .concat()
+    keys: |view| keys_of(view, GROUP, "tasks"),
+    migrate: |staged, _, key| {
+        edit(staged, key, |_, task| migrate_task(task));
+        Ok(())
     },
-    migrate,
 };
 
-fn migrate(
-    staged: &mut StagedTxn,
-    _: &mut WriteContext<'_>,
-    key: &Bytes,
-) -> Result<(), StatusError> {
-    edit(staged, key, |_, object| {
-        if object["spec"]["tasks"].is_array() {
-            migrate_group(object)
-        } else {
-            migrate_task(object)
-        }
-    });
-    Ok(())
-}
+pub(super) const GROUPS: Step = Step {
+    name: "the commands of groups that rely on expansion",
+    runs_on_copies: true,
+    keys: |view| keys_of(view, GROUP, "taskgroups"),
+    migrate: |staged, _, key| {
+        edit(staged, key, |_, group| migrate_group(group));
+        Ok(())
+    },
+};
 
 fn migrate_task(task: &mut Value) -> Option<()> {
     let had_time_limit = !task["status"]["process"]["maxRunTime"].is_null();
@@ -55,25 +44,12 @@ fn migrate_task(task: &mut Value) -> Option<()> {
     Some(())
 }
 
-/// Changes the entries, from which members are created and updated. Their records follow, or the
-/// controllers would take this for an edit, and run ended members again.
+/// Changes the entries, from which members are created and updated.
 fn migrate_group(group: &mut Value) -> Option<()> {
-    let mut digests = Vec::new();
     for entry in group["spec"]["tasks"].as_array_mut()? {
-        let before: GroupMember = codec::from_value(entry).ok()?;
-        if loses_expansion(&before.spec, false) {
+        let member: GroupMember = codec::from_value(entry).ok()?;
+        if loses_expansion(&member.spec, false) {
             entry["spec"]["lifecycle"] = json!({});
-            let after: GroupMember = codec::from_value(entry).ok()?;
-            digests.push((before.digest(), after.digest(), after.name));
-        }
-    }
-
-    let records = group.pointer_mut("/status/members");
-    for record in records.and_then(Value::as_array_mut).into_iter().flatten() {
-        for (before, after, name) in &digests {
-            if record["name"] == *name && record["digest"] == *before {
-                record["digest"] = json!(after);
-            }
         }
     }
     Some(())
@@ -131,7 +107,7 @@ mod tests {
             let task = object("Task", &spec, &json!({"state": "Pending"}));
             let before = decode_spec(&task).unwrap();
             let mut store = TestStore::with(&[task]);
-            store.migrate(&STEP);
+            store.migrate(&TASKS);
 
             let after = decode_spec(&store.get("Task", "n", "x")).unwrap();
             assert_eq!(after.expands_references(), is_expanded, "{more}");
@@ -142,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn the_record_of_a_member_follows_its_entry() {
+    fn an_entry_keeps_its_meaning_and_its_digest() {
         let digest = |entry: &Value| codec::from_value::<GroupMember>(entry).unwrap().digest();
         let entry = json!({"name": "a", "spec": {"command": ["echo", "$$$$"], "maxRunTime": "1h"}});
         let status = json!({"members": [{"name": "a", "digest": digest(&entry)}]});
         let spec = json!({"framework": "f", "tasks": [entry]});
         let mut store = TestStore::with(&[object("TaskGroup", &spec, &status)]);
-        store.migrate(&STEP);
+        store.migrate(&GROUPS);
 
         let group = store.get("TaskGroup", "n", "x");
         let entry = &group["spec"]["tasks"][0];
