@@ -19,7 +19,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::output;
 
-/// Names that the file of every data directory has, because scripts for 0.1.0 use them.
+/// Names that the file of every data directory has, so that a script need not know the cluster's name.
 const COMMON_NAME: &str = "stoa";
 const COMMON_USER: &str = "admin";
 

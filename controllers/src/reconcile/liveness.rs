@@ -152,8 +152,7 @@ impl AgentLivenessReconciler {
     /// A new leader does not know the old process's boot id, so it decides by the time of the
     /// heartbeat.
     ///
-    /// Current agents clear the `Stopped` condition on startup, but agents of release 59ace76 do
-    /// not.
+    /// An agent clears the `Stopped` condition at its start, but a restored snapshot can bring it back.
     fn has_returned(&self, agent: &CachedAgent, heartbeat: &HeartbeatAge, now: UnixMillis) -> bool {
         let last = self.stopped.get(&agent.name);
         let heartbeat_at = now.saturating_sub(Span::from_ms(heartbeat.age_ms));

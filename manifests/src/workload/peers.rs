@@ -114,7 +114,7 @@ fn peer_names(task: &Task, rank: u32, size: u32) -> Result<Vec<String>, &'static
         let hosts = run
             .map(|run| run.peers.clone())
             .filter(|hosts| hosts.len() == size as usize);
-        return hosts.ok_or("the hosts of its peers are unknown: on the host's network, stoa.dev/peers needs the built-in scheduler of this release");
+        return hosts.ok_or("the hosts of its peers are unknown: on the host's network, stoa.dev/peers needs the built-in scheduler");
     }
     let own = task
         .spec

@@ -134,7 +134,6 @@ async fn the_owner_of_an_atomic_list_can_remove_its_entries() {
         .apply("services", "", &service(80), "fieldManager=a")
         .await
         .unwrap();
-    // As release 59ace76 recorded it.
     let whole = json!([{
         "op": "replace", "path": "/metadata/managedFields/0/fieldsV1",
         "value": {"f:spec": {"f:ports": {}}},

@@ -144,7 +144,7 @@ impl KindStrategy for Service {
     }
 }
 
-/// Gives a Service that did not pass through the verbs of this release its defaults, and drops what
+/// Gives a Service that did not pass through the verbs its defaults, and drops what
 /// contradicts them. Changes nothing in any other Service.
 pub fn normalize(service: &mut Service) {
     let spec = service.spec.get_or_insert_default();

@@ -149,7 +149,7 @@ fn a_gang_has_all_its_pods_or_none() {
     job.inner.put("jobs", job.job.clone());
     assert_eq!(job.inner.reconcile("j").operations.len(), 150 + 1);
 
-    // The previous release created as many Pods as the quota admitted.
+    // The gang lacks a Pod, and the quota admits none.
     let mut job = gang(3, &json!({}));
     job.settle();
     let (name, _) = job.pods.pop_last().unwrap();
