@@ -262,10 +262,11 @@ def upgrade(cluster: UpgradedCluster, new: str, example: Path) -> None:
     workloads = [workload(cluster, image) for workload in (soak.jobs, soak.rollouts, soak.claims)]
     load = Load(cluster, image)
     # The clients use s1. So it serves them as an old follower of a new leader, and then the other way round.
-    for name, leader in ("s2", "s2"), ("s1", "s3"), ("s3", "s1"), ("a1", "s2"), ("a2", "s3"):
+    # The agent a1 is upgraded with s2, as on a host that runs both, and then works under an old leader.
+    for name, leader in ("s2", "s2"), ("a1", "s3"), ("s1", "s3"), ("s3", "s1"), ("a2", "s2"):
         if name in SERVERS and cluster.has_new_data_version():
             sys.exit(f"the data version has risen before the upgrade of {name}")
-        if name in AGENTS:
+        if name == "a2":
             wait(cluster.has_new_data_version)
         cluster.restart(name, new)
         soak.transfer_leadership(cluster, leader)
