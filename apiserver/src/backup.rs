@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use objects::{keys, metadata, object};
+pub use registry::data_version::VersionRecord;
 use registry::migrations::copy::migrate_copies;
-pub use registry::migrations::version::VersionRecord;
+pub use registry::migrations::current_record;
 use registry::vault::Vault;
 pub use registry::vault::seal::DataKey;
 use store::KvItem;

@@ -19,9 +19,9 @@ use objects::user::User;
 use objects::{keys, metadata, object};
 use registry::kinds::namespace::PROTECTED;
 use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
-use registry::migrations::version;
 use registry::rbac::GROUP;
 use registry::staged_txn::StagedTxn;
+use registry::{data_version, migrations};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ pub(crate) async fn ensure_system_objects(
     let stamp = (now, !seed);
     let flags = engine.service_flags();
     let plan = |staged: &mut StagedTxn| {
-        version::initialize(staged);
+        data_version::initialize(staged, migrations::current_record());
         // Each source of uids needs a seed of its own.
         storage::ensure_default_class(staged, now, seed.rotate_left(64));
         network::NetworkObjects::new(staged, stamp).ensure(flags)

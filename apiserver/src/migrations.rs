@@ -12,8 +12,8 @@ use bytes::Bytes;
 use log_throttle::LogThrottle;
 use manifests::data_version::DataVersion;
 use objects::status::StatusError;
-use registry::migrations::version::{self, VersionRecord};
-use registry::migrations::{Step, steps_up_to, stored_version};
+use registry::data_version::{self, VersionRecord, stored_version};
+use registry::migrations::{Step, steps_up_to};
 use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
 use registry::write::WriteContext;
@@ -47,7 +47,7 @@ async fn announce_once(engine: &ApiEngine) -> Result<(), StatusError> {
     drop(view);
 
     let id = engine.store().status().id;
-    write(engine, |staged| version::announce(staged, id)).await
+    write(engine, |staged| data_version::announce(staged, id)).await
 }
 
 /// Migrates as far as all servers allow, and returns the cluster's version. It calls `on_progress`
@@ -63,7 +63,7 @@ pub(crate) async fn migrate(
     let own_id = engine.store().status().id;
     let mut others = engine.store().member_ids();
     others.retain(|id| *id != own_id);
-    write(engine, |staged| version::raise(staged, &others)).await?;
+    write(engine, |staged| data_version::raise(staged, &others)).await?;
 
     let record = VersionRecord::stored(&engine.view(ReadRevision::Latest).await?);
     if record.version > before {
@@ -78,7 +78,7 @@ pub(crate) async fn migrate(
             // Most batches change nothing, and thousands of them must not keep the thread.
             tokio::task::yield_now().await;
         }
-        write(engine, |staged| version::finish_step(staged, number)).await?;
+        write(engine, |staged| data_version::finish_step(staged, number)).await?;
     }
     Ok(record.version)
 }

@@ -20,7 +20,7 @@ use manifests::data_version::DataVersion;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::token::JoinRole;
 use objects::user::User;
-use registry::migrations::stored_version;
+use registry::data_version::stored_version;
 use registry::service_ranges::ServiceRangeFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

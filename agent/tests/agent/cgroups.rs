@@ -21,16 +21,6 @@ impl TestCgroups {
 }
 
 impl TestCgroups {
-    /// Returns a child of the test's first cgroup, creating it if needed. Returns `None` if the
-    /// host has no cgroups.
-    pub(crate) fn group(&self, name: &str) -> Option<PathBuf> {
-        let group = self.made.first()?.join(name);
-        fs::create_dir_all(&group).unwrap();
-        Some(group)
-    }
-}
-
-impl TestCgroups {
     /// Limits the memory of all child cgroups, to simulate a host that runs out.
     pub(crate) fn limit_all(&self, bytes: u64) {
         let files = [

@@ -31,7 +31,11 @@ mod field;
 
 pub mod staged_txn;
 
+pub mod data_version;
+
 pub mod migrations;
+
+mod eviction_migration;
 
 pub mod launches;
 

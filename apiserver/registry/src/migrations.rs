@@ -1,10 +1,8 @@
 //! The numbered steps that bring stored objects to the form that the rest of the code expects.
 //!
-//! The cluster has a data version, which rises once all its servers support a higher one (`version`).
+//! The cluster has a data version, which rises once all its servers support a higher one (`data_version.rs`).
 //! The leader then runs the steps of that version in order, and records each one that it has finished.
 //! A step that was interrupted starts again, so it must leave an object alone that it has migrated.
-
-pub mod version;
 
 pub mod copy;
 
@@ -23,23 +21,26 @@ mod run_terms;
 mod service_addresses;
 mod shared_names;
 mod statuses;
-pub(crate) mod stop_digest;
+mod stop_digest;
 mod unchecked_uids;
 
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 use manifests::data_version::DataVersion;
 use objects::status::StatusError;
 use store::StoreView;
 
-pub use self::version::stored_version;
+use crate::data_version::VersionRecord;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
 /// From any earlier data to what release 0.5.0 writes. Its servers can read the result.
 const TO_BASELINE: &[Step] = &[
+    // Agents' inventories wait for the first step.
     recovery_state::STEP,
     nodes::STEP,
     owners::STEP,
@@ -94,6 +95,15 @@ pub fn steps_up_to(version: DataVersion) -> impl Iterator<Item = (usize, &'stati
     let reached = VERSIONS.into_iter().filter(|(to, _)| *to <= version);
     let steps: Vec<&Step> = reached.flat_map(|(_, steps)| steps).collect();
     (1..).zip(steps)
+}
+
+/// Returns the record of data in which this program has nothing to migrate.
+#[must_use]
+pub fn current_record() -> VersionRecord {
+    VersionRecord {
+        version: DataVersion::CURRENT,
+        finished_step: steps_up_to(DataVersion::CURRENT).count(),
+    }
 }
 
 /// Returns the keys of all objects of a resource.

@@ -99,15 +99,12 @@ fn init_probes(
     container: &Container,
     spec: &EnclosingSpec<'_>,
 ) {
-    let is_sidecar = sizes::is_sidecar(container);
-    if !is_sidecar {
+    if !sizes::is_sidecar(container) {
         let text = "may not be set for init containers without restartPolicy=Always";
         probes::forbid(causes, path, container, text);
     }
     // An update may keep the error above, and the probes of a stored Task can be edited.
-    if is_sidecar || spec.kind == SpecKind::Task {
-        probes::validate(causes, path, container, spec.grace_s);
-    }
+    probes::validate(causes, path, container, spec.grace_s);
 }
 
 fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &EnclosingSpec<'_>) {

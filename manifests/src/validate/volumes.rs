@@ -223,9 +223,7 @@ fn downward_files(
             }
             (Some(field), Some(_)) => {
                 // An update may keep the error below, and the agent then reads this reference.
-                if kind == SpecKind::Task {
-                    env::field_ref(causes, &format!("{path}.fieldRef"), field, &FILE_FIELDS);
-                }
+                env::field_ref(causes, &format!("{path}.fieldRef"), field, &FILE_FIELDS);
                 let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 causes.invalid(path, "resource", text);
             }

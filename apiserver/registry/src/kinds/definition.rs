@@ -235,16 +235,6 @@ mod tests {
     }
 
     #[test]
-    fn previously_accepted_errors_are_ratcheted() {
-        let written = manifests::kinds::definitions();
-        let mut old = completed(&serde_json::to_value(&written[0]).unwrap());
-        old["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] =
-            json!({"type": "object", "properties": {"a": {"type": "string", "pattern": "(?=a)"}}});
-        assert!(!check(&old, None).is_empty());
-        assert_eq!(check(&old, Some(&old)), []);
-    }
-
-    #[test]
     fn our_own_definitions_pass() {
         for written in manifests::kinds::definitions() {
             let value = serde_json::to_value(&written).unwrap();

@@ -22,9 +22,9 @@ use objects::user::{MASTERS, User};
 use serde_json::Value;
 
 use crate::draft::DraftObject;
+use crate::eviction_migration;
 use crate::field::{Field, field};
 use crate::kinds::{ObjectChange, ResourceStrategy};
-use crate::migrations::stop_digest;
 use crate::task_fields::{TaskFields, decode_spec};
 
 pub(super) const TASK: ResourceStrategy = ResourceStrategy {
@@ -33,7 +33,7 @@ pub(super) const TASK: ResourceStrategy = ResourceStrategy {
     on_create: queue_time::assign,
     on_store: |staged, key, task, _| {
         status_updates::trim_acknowledged(staged, key, task);
-        stop_digest::update(staged, task, decode_spec);
+        eviction_migration::update(staged, task, decode_spec);
     },
     ..ResourceStrategy::new((GROUP, "tasks"))
 };

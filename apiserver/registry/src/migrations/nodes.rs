@@ -42,6 +42,7 @@ mod tests {
             "apiVersion": "stoa.dev/v1", "kind": "Agent",
             "metadata": {"name": "a1", "uid": "u"}, "spec": {"unschedulable": true},
         })]);
+        store.remove_alone(&keys::object("", "nodes", None, "a1"));
         assert!(store.get("Node", "", "a1").is_null());
 
         store.migrate(&STEP);

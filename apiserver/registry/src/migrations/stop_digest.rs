@@ -1,94 +1,36 @@
-//! Keeps evictions working while servers or agents of release 0.5.0 take part, and then removes their form.
-//!
-//! Up to 0.5.0, an eviction also replaced the run's digest by [`STOP_DIGEST`], and those programs act
-//! only on that. Without it, such an agent would let the run go on, and such a leader would take the
-//! stop for a spec change and run the task again. An eviction cannot wait for the upgrade, because hosts
-//! are drained for it. So every write of a Task passes through [`update`].
+//! Gives runs that release 0.5.0 has evicted their own digest back, unless their agent still needs the other.
 
-use bytes::Bytes;
-use manifests::data_version::DataVersion;
-use manifests::kinds::{Ability, GROUP, TaskSpec};
-use manifests::lifecycle::migrations::{STOP_DIGEST, has_stop_digest};
-use manifests::lifecycle::{self, TaskState};
-use objects::keys;
-use objects::status::StatusError;
-use serde_json::Value;
+use manifests::kinds::GROUP;
 
-use super::{Step, edit, keys_of, stored_version};
-use crate::staged_txn::StagedTxn;
-use crate::task_fields::{decode_spec, decode_status};
-use crate::write::WriteContext;
+use super::{Step, edit, keys_of};
+use crate::eviction_migration::update;
+use crate::task_fields::decode_spec;
 
 pub(super) const STEP: Step = Step {
     name: "the digests of evicted runs",
     runs_on_copies: false,
     keys: |view| keys_of(view, GROUP, "tasks"),
-    migrate,
+    migrate: |staged, _, key| {
+        edit(staged, key, |staged, task| {
+            update(staged, task, decode_spec);
+            Some(())
+        });
+        Ok(())
+    },
 };
-
-fn migrate(
-    staged: &mut StagedTxn,
-    _: &mut WriteContext<'_>,
-    key: &Bytes,
-) -> Result<(), StatusError> {
-    edit(staged, key, |staged, task| {
-        update(staged, task, decode_spec);
-        Some(())
-    });
-    Ok(())
-}
-
-/// Gives an evicted run the stop digest if a server or its agent needs that, and its own digest back once
-/// none does. `spec` decodes the task's spec, which few writes need.
-pub(crate) fn update(
-    staged: &StagedTxn,
-    task: &mut Value,
-    spec: impl FnOnce(&Value) -> Option<TaskSpec>,
-) {
-    let status = &task["status"];
-    if status["eviction"].is_null() && status["process"]["digest"] != STOP_DIGEST {
-        return;
-    }
-    if let Some(digest) = spec(task).and_then(|spec| new_digest(staged, task, &spec)) {
-        task["status"]["process"]["digest"] = digest.into();
-    }
-}
-
-fn new_digest(staged: &StagedTxn, task: &Value, spec: &TaskSpec) -> Option<String> {
-    let status = decode_status(task)?;
-    let is_active = status.state.is_active();
-    let is_needed = stored_version(staged.view()) <= DataVersion::BASELINE
-        || (is_active && !agent_reads_evictions(staged, spec));
-    let own = lifecycle::process_at_bind(spec, &status).digest;
-
-    if has_stop_digest(&status) {
-        // The retry has cleared `status.eviction` of a pending task.
-        let is_redundant = lifecycle::is_evicted(&status) || status.state == TaskState::Pending;
-        return (is_redundant && !is_needed).then_some(own);
-    }
-    // Every agent stops a run that is killed or changed, and the change must not be forgotten.
-    if spec.killed || status.process.as_ref()?.digest != own {
-        return None;
-    }
-    (is_needed && is_active && lifecycle::is_evicted(&status)).then(|| STOP_DIGEST.to_owned())
-}
-
-fn agent_reads_evictions(staged: &StagedTxn, spec: &TaskSpec) -> bool {
-    let name = spec.agent.as_deref().unwrap_or_default();
-    let agent = staged.peek::<Value>(&keys::object(GROUP, "agents", None, name));
-    let agent = agent.unwrap_or_default();
-    let abilities = agent["status"]["abilities"].as_array();
-    abilities.is_some_and(|all| all.iter().any(|name| name == Ability::Evictions.name()))
-}
 
 #[cfg(test)]
 mod tests {
+    use manifests::data_version::DataVersion;
     use manifests::kinds::TaskStatus;
-    use serde_json::json;
+    use manifests::lifecycle::{self, migrations::STOP_DIGEST};
+    use objects::keys;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::data_version::VersionRecord;
     use crate::migrations::testing::TestStore;
-    use crate::migrations::version::VersionRecord;
+    use crate::task_fields::decode_status;
 
     fn evicted_task(state: &str, digest: Option<&str>) -> Value {
         let mut task = json!({

@@ -38,6 +38,13 @@ impl TestStore {
         self.commit(|staged, _| staged.put(key, value));
     }
 
+    /// Removes one object of a pair.
+    pub(super) fn remove_alone(&mut self, key: &Bytes) {
+        let mut staged = StagedTxn::new(self.view().clone());
+        staged.remove(key);
+        let _outcome = self.0.apply(0, &staged.commit(0, 0).unwrap().txn);
+    }
+
     pub(super) fn view(&self) -> &StoreView {
         self.0.view()
     }

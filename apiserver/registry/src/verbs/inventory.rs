@@ -34,8 +34,8 @@ use serde_json::{Value, json};
 use self::runs::InventoryVerdict;
 use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, paired};
+use crate::data_version;
 use crate::field::field;
-use crate::migrations::version;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -76,7 +76,7 @@ pub fn apply(
     // Until the leader has migrated a snapshot, nothing shows that it is one. The agent's newer tasks
     // would count as unknown, and be stopped.
     let state = key_of::<RecoveryState>(None, RECOVERY_STATE_NAME);
-    if !staged.exists(&state) && version::is_before_baseline(staged) {
+    if !staged.exists(&state) && data_version::is_unmigrated(staged) {
         let text = "the leader has not migrated the stored objects yet: try again";
         return Err(StatusError::unavailable(text).retry_after(1));
     }

@@ -14,10 +14,10 @@ use serde_json::{Map, Value, json};
 use super::paired::pod::UNREAD_TASK_FIELDS;
 use super::{PlannedResult, fields, patch, validation};
 use crate::draft::DraftObject;
+use crate::eviction_migration;
 use crate::field::field;
 use crate::kinds::ObjectChange;
 use crate::kinds::task::status_updates;
-use crate::migrations::stop_digest;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 use crate::verbs::admit;
@@ -94,7 +94,7 @@ pub(super) fn try_patch(
 
     fields::on_update(write, &old, new.json_mut(), None, context).ok()?;
     validation::check(resource, &new, Some(&old)).ok()?;
-    stop_digest::update(staged, new.json_mut(), |_| text.spec(&[]).ok());
+    eviction_migration::update(staged, new.json_mut(), |_| text.spec(&[]).ok());
     let status = decode_status(&new)?;
     staged.put_encoded(&key, text.encode(&new, parsed));
     // The Pod follows when the plan is completed.

@@ -15,7 +15,7 @@ use objects::status::StatusError;
 use objects::user::{PROVISIONED_AGENTS, User};
 use objects::{keys, object};
 use registry::authorize;
-use registry::migrations::stored_version;
+use registry::data_version::stored_version;
 use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
 use registry::write::WriteContext;

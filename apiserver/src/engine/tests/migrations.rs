@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use manifests::data_version::DataVersion;
 use objects::keys;
+use registry::data_version::VersionRecord;
 use registry::migrations::steps_up_to;
-use registry::migrations::version::VersionRecord;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;

@@ -13,7 +13,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use apiserver::backup::export::{ExportedObject, NamespaceExport};
-use apiserver::backup::{DataKey, VersionRecord, migrate_objects};
+use apiserver::backup::{DataKey, VersionRecord, current_record, migrate_objects};
 use flate2::CrcReader;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -105,7 +105,7 @@ impl BackupIndex {
         Ok(Self {
             namespace: namespace.to_owned(),
             objects: export.objects,
-            data_version: VersionRecord::current(),
+            data_version: current_record(),
             claims,
             warnings: warnings
                 .map(|(text, names)| warning_line(text, names))
@@ -238,7 +238,7 @@ impl BackupDirectory {
         let mut index: BackupIndex = codec::from_value(&index).map_err(undecodable)?;
         migrate_objects(&self.path, &mut index.objects, index.data_version)
             .map_err(|error| CliError::new("cannot use the backup").with_cause(error))?;
-        index.data_version = VersionRecord::current();
+        index.data_version = current_record();
         Ok(Some(index))
     }
 
@@ -390,10 +390,7 @@ mod tests {
             plural: "tasks".to_owned(),
             object: task.clone(),
         });
-        for (version, is_changed) in [
-            (VersionRecord::default(), true),
-            (VersionRecord::current(), false),
-        ] {
+        for (version, is_changed) in [(VersionRecord::default(), true), (current_record(), false)] {
             index.data_version = version;
             dir.write_index(&index).await.unwrap();
             let read = dir.read_parts().unwrap();

@@ -118,3 +118,16 @@ fn a_stored_error_excuses_no_other() {
     fixture.patch("", &patch_of(&task(), &spread(1))).unwrap();
     assert_invalid(fixture.patch("", &patch_of(&task(), &spread(0))));
 }
+
+#[test]
+fn a_definition_may_keep_a_pattern_that_is_refused() {
+    let resource = resource("CustomResourceDefinition");
+    let mut stored = serde_json::to_value(&manifests::kinds::definitions()[0]).unwrap();
+    stored["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] =
+        json!({"type": "object", "properties": {"a": {"type": "string", "pattern": "(?=a)"}}});
+    let refuses_pattern = |old| {
+        let causes = super::new_causes(resource, &stored.clone().into(), old);
+        causes.iter().any(|cause| cause.field.ends_with(".pattern"))
+    };
+    assert!(refuses_pattern(None) && !refuses_pattern(Some(&stored)));
+}

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use store::{KvItem, StoreView};
 
-use super::steps_up_to;
 use crate::staged_txn::StagedTxn;
 
 /// The stored record. Data from before versions has none.
@@ -29,15 +28,6 @@ struct Announcement {
 }
 
 impl VersionRecord {
-    /// Returns the record of data that this program has nothing to migrate in.
-    #[must_use]
-    pub fn current() -> Self {
-        Self {
-            version: DataVersion::CURRENT,
-            finished_step: steps_up_to(DataVersion::CURRENT).count(),
-        }
-    }
-
     /// Returns the record in a view.
     #[must_use]
     pub fn stored(view: &StoreView) -> Self {
@@ -68,19 +58,16 @@ pub fn stored_version(view: &StoreView) -> DataVersion {
     VersionRecord::stored(view).version
 }
 
-/// Gives a cluster that has stored nothing yet the current version, with nothing to migrate.
-pub fn initialize(staged: &mut StagedTxn) {
-    if has_objects(staged) || VersionRecord::read(staged) != VersionRecord::default() {
-        return;
-    }
-
-    VersionRecord::current().put(staged);
+/// Whether the cluster has objects from before data versions, and no step has finished.
+pub(crate) fn is_unmigrated(staged: &StagedTxn) -> bool {
+    has_objects(staged) && VersionRecord::stored(staged.view()).finished_step == 0
 }
 
-/// Whether steps of [`DataVersion::BASELINE`] may still have objects to migrate.
-pub(crate) fn is_before_baseline(staged: &StagedTxn) -> bool {
-    let finished_step = VersionRecord::stored(staged.view()).finished_step;
-    has_objects(staged) && finished_step < steps_up_to(DataVersion::BASELINE).count()
+/// Stores the first record of a cluster that has stored nothing yet.
+pub fn initialize(staged: &mut StagedTxn, record: VersionRecord) {
+    if !has_objects(staged) && VersionRecord::read(staged) == VersionRecord::default() {
+        record.put(staged);
+    }
 }
 
 fn has_objects(staged: &StagedTxn) -> bool {
@@ -130,64 +117,5 @@ pub fn finish_step(staged: &mut StagedTxn, number: usize) {
     if record.finished_step < number {
         record.finished_step = number;
         record.put(staged);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::migrations::testing::TestStore;
-
-    fn unversioned_cluster() -> TestStore {
-        TestStore::with(&[json!({"kind": "Namespace", "metadata": {"name": "default"}})])
-    }
-
-    #[test]
-    fn a_new_cluster_has_the_current_version_and_nothing_to_migrate() {
-        let mut store = TestStore::default();
-        store.commit(|staged, _| initialize(staged));
-
-        let record = VersionRecord::stored(store.view());
-        assert_eq!(record.version, DataVersion::CURRENT);
-        let mut steps = steps_up_to(DataVersion::CURRENT);
-        assert!(steps.all(|(number, _)| number <= record.finished_step));
-    }
-
-    #[test]
-    fn stored_objects_without_a_version_need_every_step() {
-        let mut store = unversioned_cluster();
-        store.commit(|staged, _| initialize(staged));
-
-        let record = VersionRecord::stored(store.view());
-        assert_eq!(record, VersionRecord::default());
-    }
-
-    #[test]
-    fn the_version_rises_with_the_last_server() {
-        let mut store = unversioned_cluster();
-        let members = [1, 2, 3];
-        for member in members {
-            store.commit(|staged, _| raise(staged, &members));
-            assert_eq!(stored_version(store.view()), DataVersion::BASELINE);
-            store.commit(|staged, _| announce(staged, member));
-        }
-
-        store.commit(|staged, _| raise(staged, &members));
-        assert_eq!(stored_version(store.view()), DataVersion::CURRENT);
-        assert_eq!(store.view().keys(keys::SERVER_VERSIONS).count(), 0);
-    }
-
-    #[test]
-    fn a_removed_server_holds_nothing_back_and_a_new_one_lowers_nothing() {
-        let mut store = unversioned_cluster();
-        store.commit(|staged, _| announce(staged, 1));
-        store.commit(|staged, _| raise(staged, &[1, 2]));
-        assert_eq!(stored_version(store.view()), DataVersion::BASELINE);
-
-        store.commit(|staged, _| raise(staged, &[1]));
-        assert_eq!(stored_version(store.view()), DataVersion::CURRENT);
-
-        store.commit(|staged, _| raise(staged, &[1, 3]));
-        assert_eq!(stored_version(store.view()), DataVersion::CURRENT);
     }
 }
