@@ -87,8 +87,9 @@ struct InstalledServer {
 
 impl InstalledServer {
     fn new() -> Self {
-        let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [api, peer] = free.map(|port| port.local_addr().unwrap().to_string());
+        // The ports stay reserved, or another test could get them before the server starts.
+        let [api, peer] =
+            [(); 2].map(|()| format!("127.0.0.1:{}", harness::host::free_port().unwrap()));
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
         Self { dir, api, peer }
