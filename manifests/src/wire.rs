@@ -135,13 +135,15 @@ pub struct Heartbeat {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing_revision: Option<u64>,
     /// The heartbeat counts only if this shows that its sender is no copy of the process.
+    #[serde(default)]
     pub serial: HeartbeatSerial,
     /// The sender's address, if it knows that another host holds the identity. Such a heartbeat
     /// only sets the condition `DuplicateHost`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duplicate_address: Option<String>,
-    /// The sender's wall clock in Unix seconds.
-    pub clock_s: i64,
+    /// The sender's wall clock in Unix seconds. A simulated agent has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_s: Option<i64>,
 }
 
 /// Distinguishes a process from its copy in a VM that was cloned with its memory.

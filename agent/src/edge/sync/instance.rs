@@ -104,7 +104,7 @@ impl AgentInstance {
         Heartbeat {
             boot_id: state.boot_id.clone(),
             serial: state.serial,
-            clock_s: clock::now_us() / 1_000_000,
+            clock_s: Some(clock::now_us() / 1_000_000),
             ..Heartbeat::default()
         }
     }

@@ -152,7 +152,7 @@ async fn update_conditions(
     }
 
     let now_s = ambient::now().as_second();
-    let offset_s = heartbeat.clock_s.saturating_sub(now_s);
+    let offset_s = heartbeat.clock_s.unwrap_or(now_s).saturating_sub(now_s);
     let was_skewed = stored.has(CLOCK_SKEWED);
     // The lower limit for its end keeps the condition from changing with every heartbeat.
     let offset_max_s = if was_skewed {
