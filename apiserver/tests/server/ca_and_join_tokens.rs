@@ -2,6 +2,7 @@
 
 use apiserver::pki::ClusterCa;
 use apiserver::{Options, ServerBootstrap, Service};
+use manifests::data_version::DataVersion;
 use serde_json::{Value, json};
 
 use crate::rig::{TIMEOUT, TestApiServer, raw};
@@ -138,13 +139,17 @@ async fn a_failed_retry_does_not_release_a_used_token() {
     // The cluster dials its new member at this address.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    for (csr, address, expected) in [
-        (&first, address.as_str(), 200),
-        (&first, "", 400),
-        (&second, address.as_str(), 403),
+    let current = Some(DataVersion::CURRENT);
+    for (csr, address, version, expected) in [
+        // This server could not read the cluster's data. The token stays unused.
+        (&second, address.as_str(), None, 400),
+        (&first, address.as_str(), current, 200),
+        (&first, "", current, 400),
+        (&second, address.as_str(), current, 403),
     ] {
         let body = json!({
             "role": "server", "name": "s9", "csr": csr, "address": address, "peerAddress": address,
+            "dataVersion": version,
         });
         let path = "/apis/stoa.dev/v1/join";
         let (code, response) = raw(&admin, "POST", path, &headers, body.to_string()).await;

@@ -271,7 +271,8 @@ async fn wait_for_cluster_ips(client: &Client) -> TestResult<()> {
         let list = connect::get_json(client, "/api/v1/services").await?;
         let is_complete = |service: &Value| {
             let address = service["spec"]["clusterIP"].as_str().unwrap_or_default();
-            address.contains('.') != (service["metadata"]["name"] == "headless")
+            let name = service["metadata"]["name"].as_str().unwrap_or_default();
+            address.contains('.') || (address == "None" && ["headless", "db"].contains(&name))
         };
         error::ensure(
             list["items"].as_array().unwrap().iter().all(is_complete),
