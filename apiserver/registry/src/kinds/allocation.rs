@@ -1,7 +1,9 @@
 //! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
-use manifests::codec;
-use manifests::kinds::{GROUP, ReservationSpec, ResourcePoolSpec, VOLUME_FINALIZER, VolumePhase};
+use manifests::kinds::{
+    Agent, GROUP, Offer, OfferPhase, Reservation, ResourcePoolSpec, VOLUME_FINALIZER, VolumeObject,
+    VolumePhase,
+};
 use manifests::restore::CLAIM_ANNOTATION;
 use manifests::storage::VOLUME_NAMESPACE;
 use objects::registry::ResourceDescriptor;
@@ -10,6 +12,7 @@ use objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use crate::draft::DraftObject;
+use crate::field::{Field, field};
 use crate::kinds::{ObjectChange, ResourceStrategy, agent_labels};
 
 pub(super) const AGENT: ResourceStrategy = ResourceStrategy {
@@ -32,26 +35,18 @@ pub(super) const AGENT: ResourceStrategy = ResourceStrategy {
 /// Keeps `status.provisioning.noticedAt` in step with `endsAt`. The controllers compare it with the
 /// creation times of tasks, so it comes from a server's clock and not from the provisioner's.
 fn record_notice_time(change: &ObjectChange<'_>, agent: &mut DraftObject) {
-    let before = &change.old.unwrap_or_default()["status"]["provisioning"];
-    let host = &agent["status"]["provisioning"];
-    let noticed_at = if host["endsAt"].is_null() {
+    let ends_at = field!(Agent, status?.provisioning?.ends_at);
+    let noticed_at = field!(Agent, status?.provisioning?.noticed_at);
+    let old = change.old.unwrap_or_default();
+    let time = if !ends_at.is_set(agent) {
         Value::Null
-    } else if before["endsAt"].is_null() {
+    } else if ends_at.is_set(old) {
+        noticed_at.json(old).clone()
+    } else {
         Value::from(metadata::format_time(change.now))
-    } else {
-        before["noticedAt"].clone()
     };
-    if host["noticedAt"] == noticed_at {
-        return;
-    }
-
-    let Some(host) = agent.json_mut()["status"]["provisioning"].as_object_mut() else {
-        return;
-    };
-    if noticed_at.is_null() {
-        host.remove("noticedAt");
-    } else {
-        host.insert("noticedAt".to_owned(), noticed_at);
+    if *noticed_at.json(agent) != time {
+        noticed_at.set_json(agent.json_mut(), time);
     }
 }
 
@@ -59,7 +54,8 @@ pub(super) const OFFER: ResourceStrategy = ResourceStrategy {
     prepare: |change, object| {
         if change.old.is_none() {
             // Without a phase, field selectors on it could not find the offer.
-            object.json_mut()["status"] = json!({"phase": "Open"});
+            field!(Offer, status).remove(object.json_mut());
+            field!(Offer, status?.phase).set(object.json_mut(), OfferPhase::Open);
         }
         Ok(())
     },
@@ -74,7 +70,8 @@ pub(super) const RECOVERY_STATE: ResourceStrategy = ResourceStrategy {
 
 pub(super) const RESERVATION: ResourceStrategy = ResourceStrategy {
     validate: |resource, object, old| {
-        let mut causes = check_mesos_unchanged(resource, object, old);
+        let mesos = field!(Reservation, spec.mesos).untyped();
+        let mut causes = check_mesos_unchanged(resource, &mesos, object, old);
         causes.extend(old.into_iter().flat_map(|old| check_period(object, old)));
         causes
     },
@@ -87,12 +84,16 @@ pub(super) const VOLUME: ResourceStrategy = ResourceStrategy {
             // The finalizer keeps the object until the agent has deleted the data.
             metadata::ensure_finalizer(object.json_mut(), VOLUME_FINALIZER);
             if is_copy_of_claims_volume(object) {
-                object.json_mut()["status"] = json!({"phase": VolumePhase::Lost});
+                field!(VolumeObject, status).remove(object.json_mut());
+                field!(VolumeObject, status?.phase).set(object.json_mut(), VolumePhase::Lost);
             }
         }
         Ok(())
     },
-    validate: check_mesos_unchanged,
+    validate: |resource, object, old| {
+        let mesos = field!(VolumeObject, spec.mesos).untyped();
+        check_mesos_unchanged(resource, &mesos, object, old)
+    },
     ..ResourceStrategy::new((GROUP, "volumes"))
 };
 
@@ -117,7 +118,7 @@ fn is_copy_of_claims_volume(volume: &Value) -> bool {
     // The object comes from outside the cluster, and may lack the annotation. Its name still tells.
     let uid = metadata::text(volume, "name").strip_prefix("pvc-");
     metadata::text(volume, "namespace") == VOLUME_NAMESPACE
-        && volume["spec"]["csi"].is_null()
+        && !field!(VolumeObject, spec.csi).is_set(volume)
         && (volume["metadata"]["annotations"][CLAIM_ANNOTATION].is_string()
             || uid.is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12])))
 }
@@ -125,7 +126,7 @@ fn is_copy_of_claims_volume(volume: &Value) -> bool {
 /// Rejects the changes by which a reservation with a start would take more than it was confirmed for.
 /// Tasks and other reservations have been placed around that. The controllers decide on an extension.
 fn check_period(object: &Value, old: &Value) -> Vec<StatusCause> {
-    let [new, old] = [object, old].map(|it| codec::from_value::<ReservationSpec>(&it["spec"]).ok());
+    let [new, old] = [object, old].map(|reservation| field!(Reservation, spec).get(reservation));
     let Some((new, old)) = new.zip(old) else {
         return Vec::new();
     };
@@ -149,13 +150,14 @@ fn check_period(object: &Value, old: &Value) -> Vec<StatusCause> {
 /// have no schema.
 fn check_mesos_unchanged(
     resource: &ResourceDescriptor,
+    mesos: &Field<Value>,
     object: &DraftObject,
     old: Option<&Value>,
 ) -> Vec<StatusCause> {
-    if old.is_none_or(|old| old["spec"]["mesos"] == object["spec"]["mesos"]) {
+    if old.is_none_or(|old| !mesos.differs(old, object)) {
         return Vec::new();
     }
     let kind = resource.kind.to_lowercase();
     let text = format!("may not be changed; create another {kind} instead");
-    vec![StatusCause::forbidden("spec.mesos", &text)]
+    vec![StatusCause::forbidden(mesos.path(), &text)]
 }

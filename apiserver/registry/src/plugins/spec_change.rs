@@ -3,13 +3,14 @@
 //! run is rejected.
 
 use manifests::codec;
-use manifests::kinds::{TaskSpec, TaskStatus};
+use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use serde_json::Value;
 
 use super::feasibility::{self, UpdatedRequest};
+use crate::field::field;
 use crate::kinds::task::{progress, specs};
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
@@ -77,7 +78,7 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
         None
     };
     if let Some(process) = process {
-        object["status"]["process"] = serde_json::to_value(process).unwrap_or_default();
+        field!(Task, status?.process?).set(object, process);
     }
     if !runs {
         return None;
@@ -87,11 +88,10 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
 
 /// Keeps a revocable run revocable. A reservation may have been confirmed because it is.
 fn keep_revocable(object: &mut Value, old: &Value) {
-    if old["spec"]["revocable"] == true
-        && object["spec"]["revocable"] != true
-        && object["status"]["process"].is_object()
-    {
-        object["status"]["process"]["wasRevocable"] = true.into();
+    let revocable = field!(Task, spec.revocable);
+    let has_run = field!(Task, status?.process).is_set(object);
+    if has_run && revocable.is_true(old) && !revocable.is_true(object) {
+        field!(Task, status?.process?.was_revocable).set(object, true);
     }
 }
 
@@ -108,10 +108,12 @@ fn member_requests(
     object: &Value,
     old: &Value,
 ) -> Vec<UpdatedRequest> {
-    if old["status"]["running"].as_i64() <= Some(0) {
+    if field!(TaskGroup, status?.running).get(old).unwrap_or(0) <= 0 {
         return Vec::new();
     }
-    let framework = object["spec"]["framework"].as_str().unwrap_or_default();
+    let framework = field!(TaskGroup, spec.framework)
+        .text(object)
+        .unwrap_or_default();
     let requests = specs::all(resource, object, Some(old))
         .into_iter()
         .filter_map(|member| {
