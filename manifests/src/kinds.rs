@@ -45,7 +45,11 @@ pub mod gpu;
 pub mod pod_network;
 
 pub mod peer_set;
+
+pub mod run_history;
+
 mod plain_command;
+pub mod run_table;
 
 pub mod ingress_parameters;
 
@@ -99,8 +103,9 @@ pub use revocation::{Revocation, RevocationSpec};
 pub use run_time::{DEFAULT_GRACE, RunTerms, RunTime};
 pub use task::{
     AgentChoice, Attach, ChoiceRequest, DebugContainer, Eviction, KillPolicy,
-    PREEMPTION_COST_ANNOTATION, PodGang, PodSettings, Process, RemovedFiles, RemovedFilesKind,
-    RestartPolicy, Retry, RunSummary, Task, TaskSpec, TaskStatus, Unreachable, Uri,
+    PREEMPTION_COST_ANNOTATION, PilotRange, PilotSpec, PilotStatus, PodGang, PodSettings, Process,
+    RemovedFiles, RemovedFilesKind, RestartPolicy, Retry, RunSummary, RunningIndex, Task, TaskSpec,
+    TaskStatus, Unreachable, Uri,
 };
 pub use throttle::{Throttle, ThrottleSpec};
 pub use volume::{
@@ -157,6 +162,10 @@ pub const KINDS: &[StoaKindInfo] = &[
     StoaKindInfo {
         is_editable: false,
         ..StoaKindInfo::new("PeerSet", peer_set::PeerSet::crd)
+    },
+    StoaKindInfo {
+        is_editable: false,
+        ..StoaKindInfo::new("RunHistory", run_history::RunHistory::crd)
     },
     StoaKindInfo::new("RecoveryState", recovery::RecoveryState::crd),
     StoaKindInfo::new("Throttle", Throttle::crd),

@@ -7,6 +7,7 @@ mod image_archive;
 mod ingress;
 mod log_tail;
 mod mesos_access;
+mod run_logs;
 mod shared_names;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ pub use mesos_access::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,
     MesosTaskPermission,
 };
+pub use run_logs::IndexLogHeader;
 pub use shared_names::{
     ANY_HOST, DEFAULT_HOST, SharedName, SharedPort, WAITS_FOR_ANNOTATION, hosts_without_secret,
     ingress_certificates, ingress_conflicts, ingress_hosts,

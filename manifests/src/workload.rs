@@ -2,6 +2,7 @@
 //! and the server recreates those that a restore has lost.
 
 mod array;
+mod array_progress;
 mod cancellation;
 mod indexes;
 mod peers;
@@ -15,7 +16,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Resource, ResourceExt};
 
-pub use self::array::{ARRAY_ANNOTATION, is_array, is_array_pod};
+pub use self::array::{ARRAY_ANNOTATION, ARRAY_MANAGER, is_array, is_array_pod};
+pub use self::array_progress::ArrayProgress;
 pub use self::cancellation::JobCancellation;
 pub use self::indexes::{INDEXES_ANNOTATION, IndexSet, required_completions};
 pub use self::peers::{

@@ -23,6 +23,8 @@ pub mod host_problem;
 mod id;
 pub mod isolate;
 mod limits;
+pub mod pilot;
+
 mod process_set;
 pub(crate) mod program;
 mod requests;

@@ -37,10 +37,12 @@ pub enum Ability {
     Submissions,
     /// Stops the run that `status.eviction` names.
     Evictions,
+    /// Runs the indexes of an array in a pilot.
+    Pilots,
 }
 
 impl Ability {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -54,6 +56,7 @@ impl Ability {
         Self::Attach,
         Self::Submissions,
         Self::Evictions,
+        Self::Pilots,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -73,6 +76,7 @@ impl Ability {
             Self::Attach => "Attach",
             Self::Submissions => "Submissions",
             Self::Evictions => "Evictions",
+            Self::Pilots => "Pilots",
         }
     }
 }
@@ -94,6 +98,7 @@ impl fmt::Display for Ability {
             Self::Attach => "connect a command to `stoa run`",
             Self::Submissions => "run a script, or pass on its submitter's variables",
             Self::Evictions => "act on `status.eviction`",
+            Self::Pilots => "run the indexes of an array",
         })
     }
 }
@@ -177,6 +182,7 @@ impl AbilitySet {
                 spec.runs_as_namespace_user() || spec.namespace_uid.is_some(),
             ),
             (Ability::Submissions, spec.submission.is_some()),
+            (Ability::Pilots, spec.pilot.is_some()),
             (Ability::SubmitterAccount, spec.host_account().is_some()),
             (Ability::Nfs, has_volume(|one| one.nfs.is_some())),
             (Ability::BlockVolumes, has_volume(Volume::is_block)),

@@ -1,6 +1,7 @@
 //! `Task`: a command or a set of containers to run on one agent.
 
 mod choice;
+mod pilot;
 mod pod;
 mod status;
 
@@ -15,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::choice::{AgentChoice, ChoiceRequest};
+pub use self::pilot::{PilotRange, PilotSpec, PilotStatus, RunningIndex};
 pub use self::pod::{DebugContainer, PodGang, PodSettings};
 pub use self::status::{Eviction, Process, RemovedFiles, RemovedFilesKind, RunSummary, TaskStatus};
 use super::constraint::Constraint;
@@ -277,6 +279,9 @@ pub struct TaskSpec {
     /// For the task of a Pod: the Pod's own settings. Only the server writes such a task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Box<PodSettings>>,
+    /// For a pilot of an array: the indexes that it runs. Only the server writes such a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pilot: Option<Box<PilotSpec>>,
     /// Set to true to stop the task. Deleting the task also stops it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub killed: bool,

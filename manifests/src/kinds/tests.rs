@@ -85,6 +85,7 @@ fn every_kind_has_its_names_status_and_columns() {
                 "PodNetwork",
                 "PodBlock",
                 "PeerSet",
+                "RunHistory",
                 "Throttle",
                 "IngressParameters",
             ];

@@ -7,16 +7,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 /// The annotation of an array's Pod template, and so of its Pods. Its value is `true` or `false`.
 pub const ARRAY_ANNOTATION: &str = "stoa.dev/array";
 
+/// The `spec.managedBy` of an array. Such a Job has pilots instead of Pods.
+pub const ARRAY_MANAGER: &str = "stoa.dev/array";
+
 /// Whether the Job is an array.
 #[must_use]
 pub fn is_array(job: &Job) -> bool {
-    let Some(spec) = &job.spec else {
-        return false;
-    };
-    let Some(metadata) = &spec.template.metadata else {
-        return false;
-    };
-    spec.backoff_limit_per_index.is_some() && is_array_pod(metadata)
+    let spec = job.spec.as_ref();
+    spec.is_some_and(|spec| spec.managed_by.as_deref() == Some(ARRAY_MANAGER))
 }
 
 /// Whether a Pod, or a template, is that of an array.

@@ -105,6 +105,11 @@ impl IndexSet {
         self.count() - (self.union(other).count() - other.count())
     }
 
+    /// Returns the indexes in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = i32> {
+        self.0.iter().flat_map(|(start, end)| *start..*end)
+    }
+
     /// Whether the set has the index.
     #[must_use]
     pub fn contains(&self, index: i32) -> bool {

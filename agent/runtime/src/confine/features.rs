@@ -79,6 +79,7 @@ impl HostFeatures {
             (true, Ability::Attach),
             (true, Ability::Submissions),
             (true, Ability::Evictions),
+            (true, Ability::Pilots),
             (self.has_loop_mounts(), Ability::Nfs),
             (self.has_loop_mounts(), Ability::BlockVolumes),
             (self.app_armor, Ability::AppArmor),

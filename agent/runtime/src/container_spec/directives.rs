@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::RestartPolicy;
+use manifests::kinds::{PilotSpec, RestartPolicy};
 use manifests::references::TaskReferences;
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,9 @@ pub struct RunDirectives {
     pub limits: CgroupLimits,
     /// Why the agent is stopping the run.
     pub failure: Option<String>,
+    /// For a pilot: the indexes that it is to run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pilot: Option<PilotSpec>,
 }
 
 /// What the agent requires for one container. An instance is one start of the container, and is

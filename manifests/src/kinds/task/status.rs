@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::AgentChoice;
+use super::{AgentChoice, PilotStatus};
 use crate::condition::Condition;
 use crate::dependency::After;
 use crate::duration::Span;
@@ -70,6 +70,9 @@ pub struct TaskStatus {
     /// Up to five runs before the current one, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_runs: Vec<RunSummary>,
+    /// For a pilot of an array: the indexes that have ended, and the one that runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pilot: Option<Box<PilotStatus>>,
     /// For a task of a Mesos framework: the time of its last status update. Only the server sets
     /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
