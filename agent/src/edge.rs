@@ -32,6 +32,8 @@ pub(crate) mod volume;
 
 pub(crate) mod disk_monitor;
 
+pub(crate) mod run_keeper;
+
 pub(crate) mod http;
 
 pub(crate) mod streaming;

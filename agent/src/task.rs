@@ -5,6 +5,7 @@
 mod containers_report;
 mod mesos;
 mod observed;
+mod pilot;
 mod recover;
 mod run;
 mod run_entry;

@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::Container;
 use manifests::kinds::Volume;
 use manifests::references::TaskReferences;
 use runtime::container_spec::RunContainers;
-use runtime::isolate::{SANDBOX, port_variables};
+use runtime::isolate::{INDEX_PLACEHOLDER, INDEX_VARIABLES, SANDBOX, port_variables};
 
 pub(crate) use self::env::{environment, fill_addresses};
 pub(crate) use self::files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};
@@ -51,6 +51,8 @@ pub(crate) struct ResolvedContent {
     pub(crate) files: BTreeMap<String, VolumeFiles>,
     /// The Secrets with registry credentials.
     pub(crate) pull_secrets: Vec<PullSecret>,
+    /// The text of a pilot's script.
+    pub(crate) script: Option<String>,
 }
 
 /// The ConfigMaps and Secrets that a run needs.
@@ -128,6 +130,9 @@ pub(crate) fn resolve_content(
         let files = files(volume, pod, sources).map_err(|problem| problem.for_volume(volume))?;
         content.files.insert(volume.name.clone(), files);
     }
+    if pod.lacks_script_text() {
+        content.script = Some(sources.pilot_script()?);
+    }
     content.pull_secrets = sources.pull_secrets(&pod.pull_secrets);
     Ok(content)
 }
@@ -147,6 +152,9 @@ fn implicit_env(
         env.insert("STOA_SANDBOX".to_owned(), SANDBOX.to_owned());
     }
     env.extend(port_variables(&pod.ports));
+    if pod.is_pilot {
+        env.extend(INDEX_VARIABLES.map(|name| (name.to_owned(), INDEX_PLACEHOLDER.to_owned())));
+    }
     env
 }
 

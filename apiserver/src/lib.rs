@@ -77,6 +77,8 @@ mod load_balancer;
 
 mod log_tails;
 
+mod run_sources;
+
 pub(crate) mod ambient;
 
 mod edge;

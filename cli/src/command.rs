@@ -14,6 +14,8 @@ mod job_script;
 
 mod work;
 
+mod history;
+
 pub(crate) mod create;
 
 mod write;

@@ -51,6 +51,18 @@ pub(crate) fn note(text: &str) {
     _ = StdStream::Stderr.write_text(&format!("{text}\n"));
 }
 
+/// Returns the columns of the terminal on standard error, if its lines can be redrawn.
+pub(crate) fn status_width() -> Option<usize> {
+    if !StdStream::Stderr.can_redraw() {
+        return None;
+    }
+    // A terminal that reports no size most likely has the traditional one.
+    match rustix::termios::tcgetwinsize(io::stderr()) {
+        Ok(size) if size.ws_col > 0 => Some(size.ws_col.into()),
+        Ok(_) | Err(_) => Some(80),
+    }
+}
+
 /// Replaces the cursor's line on standard error, if that can be redrawn. Adds no newline.
 pub(crate) fn redraw_status(text: &str) {
     if StdStream::Stderr.can_redraw() {

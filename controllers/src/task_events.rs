@@ -45,7 +45,13 @@ pub(crate) fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
         records.push(started_event(new));
     }
     records.extend(transition_event(state, new));
+    records.retain(|record| is_notable(new, record));
     records
+}
+
+/// A large array has thousands of pilots, and its rows show their normal life.
+fn is_notable(task: &CachedTask, record: &EventRecord) -> bool {
+    record.warning || !task.is_pilot
 }
 
 /// Returns `None` for a Pod of another scheduler, which records its own `Scheduled`.

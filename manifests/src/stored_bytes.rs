@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 pub const QUOTA_ENTRY: &str = "count/stored-bytes.stoa.dev";
 
 /// Set on a ResourceQuota, by the leader, while its [`QUOTA_ENTRY`] would refuse a new task even after
-/// ended and waiting work has given way.
+/// ended work has given way.
 pub const FULL_ANNOTATION: &str = "stoa.dev/stored-bytes-full";
 
 /// The response to `GET /apis/stoa.dev/v1/storedbytes`.

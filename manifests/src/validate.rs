@@ -256,6 +256,11 @@ impl SemanticValidator {
                 let reason = "the tasks of a group start together; set spec.after of the group";
                 self.errors.push(FieldError::forbidden(after.path, reason));
             }
+            let pilot = member.field("spec").field("pilot");
+            if !pilot.value.is_null() {
+                let reason = "only the server sets it; submit an array instead";
+                self.errors.push(FieldError::forbidden(pilot.path, reason));
+            }
             self.task(&member.field("spec"));
         }
         self.colocated_reservation_affinity(spec);

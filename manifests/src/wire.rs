@@ -5,6 +5,7 @@ mod config;
 mod csi;
 mod image_archive;
 mod ingress;
+mod kept_runs;
 mod log_tail;
 mod mesos_access;
 mod run_logs;
@@ -13,8 +14,8 @@ mod shared_names;
 use serde::{Deserialize, Serialize};
 
 pub use config::{
-    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, SealRequest, TaskConfigResult,
-    config_key,
+    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, PILOT_SCRIPTS, SealRequest,
+    TaskConfigResult, config_key,
 };
 pub use csi::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 pub use image_archive::{ArchivedImage, ArchivedImageList};
@@ -23,6 +24,7 @@ pub use ingress::{
     IngressSecretResult, IngressSecretsRequest, IngressSecretsResponse, NO_DEFAULT_CERTIFICATE,
     class_alias, ingress_class, is_builtin_ingress,
 };
+pub use kept_runs::{DeletedTask, HistoryHead, KeptRunsRequest, KeptRunsResponse};
 pub use log_tail::{ContainerLogTail, LogTail};
 pub use mesos_access::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,
@@ -44,6 +46,10 @@ pub const DYNAMIC_ADMISSION_CAUSE: &str = "DynamicAdmission";
 /// The field of DeleteOptions in which the garbage collector and the namespace controller give the
 /// name of their service account in Kubernetes. Admission then sees the deletion as that account's.
 pub const DELETING_CONTROLLER: &str = "controller";
+
+/// The field of DeleteOptions in which a controller that bounds ended Pods or Tasks has the server keep
+/// their runs as rows of a RunHistory. Its value is `true`.
+pub const KEEP_ROWS: &str = "keepRows";
 
 /// The annotation of a PodDisruptionBudget with the replicas that the built-in workloads of its Pods want.
 pub const DESIRED_REPLICAS: &str = "stoa.dev/desired-replicas";

@@ -16,8 +16,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Resource, ResourceExt};
 
-pub use self::array::{ARRAY_ANNOTATION, ARRAY_MANAGER, is_array, is_array_pod};
-pub use self::array_progress::ArrayProgress;
+pub use self::array::{ARRAY_MANAGER, is_array};
+pub use self::array_progress::{ArrayProgress, IndexGroup, PilotRangeRef, PilotStartFailures};
 pub use self::cancellation::JobCancellation;
 pub use self::indexes::{INDEXES_ANNOTATION, IndexSet, required_completions};
 pub use self::peers::{

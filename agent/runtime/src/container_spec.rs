@@ -25,6 +25,7 @@ pub use self::directives::{
     ContainerDirective, ContainerHistory, ExitCodeRule, InstanceExit, InstanceExitCause,
     PlanOrigin, RestartRules, RestartScope, RunDirectives, UnhealthyInstance,
 };
+pub use self::from_task::pilot_head;
 pub use self::hooks::{HookAction, HttpHook, LifecycleHooks};
 pub use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;
@@ -86,7 +87,14 @@ pub struct RunContainers {
     /// The names of the image pull Secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pull_secrets: Vec<String>,
-    /// The run's `maxRunTime`, or the limit that its pool imposes, in milliseconds.
+    /// Whether the task is a pilot, whose container runs once for each index that it is given.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pilot: bool,
+    /// For a pilot: the name of the RunHistory that gets its rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pilot_head: Option<String>,
+    /// The run's `maxRunTime`, or the limit that its pool imposes, in milliseconds. That of a pilot
+    /// applies to each index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_max_ms: Option<u64>,
     /// The task's `submission`, without the ciphertext of its variables.

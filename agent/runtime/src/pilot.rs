@@ -1,5 +1,8 @@
 //! What the supervisor of a pilot records about the runs of its indexes (docs/decisions/100-pilots.md).
 
+mod cursor;
+
+pub(crate) use self::cursor::PilotCursor;
 use crate::exit::RunExit;
 use crate::stop::StopReason;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use manifests::duration::Span;
-use manifests::kinds::{Attach, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
+use manifests::kinds::{Attach, PilotSpec, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use manifests::restore::PodOrigin;
 use serde::{Deserialize, Serialize};
@@ -112,6 +112,10 @@ pub struct RunSpec {
     /// Set for a Pod that belonged to a workload when the checkpoint was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PodOrigin>,
+    /// The latest `spec.pilot` that the agent has seen. It is not checkpointed: the supervisor gets it
+    /// in the directives.
+    #[serde(skip)]
+    pub pilot: Option<Box<PilotSpec>>,
 }
 
 /// The unprivileged user of a task's namespace. The agent fills in the fields when it prepares the run.
@@ -292,6 +296,7 @@ impl RunSpec {
         spec.parent = ParentRun::from_task(task);
         spec.mesos = MesosRun::from_task(task);
         spec.attach = task.spec.attach;
+        spec.pilot.clone_from(&task.spec.pilot);
         spec.sandbox = sandbox.to_path_buf();
         spec.env = environment(task, id, agent, sandbox);
         Ok(spec)
@@ -338,6 +343,23 @@ impl RunSpec {
     #[must_use]
     pub fn pod(&self) -> Option<&PodSettings> {
         self.container_spec.as_ref()?.pod.as_deref()
+    }
+
+    /// Whether the task is a pilot of an array.
+    #[must_use]
+    pub fn is_pilot(&self) -> bool {
+        self.container_spec.as_ref().is_some_and(|run| run.is_pilot)
+    }
+
+    /// Returns a copy that has the text of the script. The task and the checkpoint of a pilot lack it.
+    #[must_use]
+    pub fn with_script_text(&self, text: String) -> Self {
+        let mut spec = self.clone();
+        let run = spec.container_spec.as_mut();
+        if let Some(script) = run.and_then(|run| run.submission.as_mut()?.script.as_mut()) {
+            script.text = text;
+        }
+        spec
     }
 
     /// Whether the run stops in the second phase of a shutdown. That takes nothing from other runs,

@@ -405,7 +405,7 @@ impl ExecutorLoop {
 impl StatusUpdate for ExecutorStatusWrite {
     fn operation(&self) -> TransactionOperation {
         let MesosTaskKey { namespace, name } = &self.key;
-        status_patch(namespace, name, &self.run, self.version, &self.status)
+        status_patch(namespace, name, &self.run, Some(self.version), &self.status)
     }
 }
 

@@ -4,6 +4,8 @@
 //! Plain HTTP on the same port goes to `mesos_api.rs`.
 
 pub(crate) mod container;
+mod index_files;
+mod kept_runs;
 pub(crate) mod kubelet_access;
 pub(crate) mod kubelet_port;
 pub(crate) mod logs;
@@ -12,7 +14,7 @@ pub(crate) mod probe_counts;
 mod sandbox_archive;
 mod sandbox_files;
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -29,6 +32,7 @@ use hyper_util::service::TowerToHyperService;
 use jiff::Timestamp;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::run::RunDir;
 use runtime::edge::kernel::{clock, host};
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
@@ -38,7 +42,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use self::logs::{LogReadOptions, LogStream, LogStreamSelector};
+use self::logs::{IndexSelector, LogReadOptions, LogStream, LogStreamSelector};
 
 /// Maximum concurrent log streams. Each uses a connection, three file descriptors and about 100 KB.
 const LOGS_MAX: usize = 4_096;
@@ -189,6 +193,7 @@ fn router_with_limit(data_dir: Arc<AgentDataDir>, limit: usize) -> Router {
             "/v1/tasks/{uid}/{attempt}/files/{page}",
             get(sandbox_files::handle),
         )
+        .route_layer(from_fn_with_state(state.data_dir.clone(), kept_runs::guard))
         .with_state(state)
 }
 
@@ -230,6 +235,28 @@ struct LogQuery {
     previous: Option<String>,
     /// Not in Kubernetes: the response also says what is missing.
     framed: Option<String>,
+    /// Not in Kubernetes: the runs of a pilot to send, each under its `IndexLogHeader`s.
+    indexes: Option<String>,
+    run: Option<u32>,
+    /// Not in Kubernetes: the namespace in which the servers have authorized the request.
+    namespace: Option<String>,
+}
+
+/// Refuses a run that is not of this namespace, with the answer for a run that does not exist. A row of a
+/// RunHistory names a run only by its Task's uid, and that Task may be gone.
+fn check_namespace(dir: &RunDir, namespace: Option<&str>) -> Result<(), (StatusCode, String)> {
+    let Some(namespace) = namespace else {
+        return Ok(());
+    };
+    let message = match dir.spec() {
+        Ok(Some(spec)) if spec.namespace == namespace => return Ok(()),
+        Ok(_) => "this agent has no such run; its files may have been collected\n".to_owned(),
+        Err(error) => {
+            let message = format!("cannot read the run's record: {error}\n");
+            return Err((StatusCode::INTERNAL_SERVER_ERROR, message));
+        }
+    };
+    Err((StatusCode::NOT_FOUND, message))
 }
 
 /// Returns true if a boolean query parameter is set. As in Kubernetes, a parameter without a value
@@ -239,6 +266,18 @@ fn is_flag_set(flag: Option<&String>) -> bool {
 }
 
 impl LogQuery {
+    /// Returns the requested runs of a pilot, if the request names any.
+    fn index_selector(&self) -> Result<Option<IndexSelector>, String> {
+        let Some(indexes) = &self.indexes else {
+            return match self.run {
+                Some(_) => Err("`run` needs `indexes`".to_owned()),
+                None => Ok(None),
+            };
+        };
+        let selector = IndexSelector::parse(indexes, self.run, is_flag_set(self.follow.as_ref()));
+        selector.map(Some).map_err(|error| error.to_string())
+    }
+
     /// Returns the requested start time, in Unix microseconds.
     fn since_us(&self) -> Result<Option<i64>, String> {
         match (self.since_seconds, &self.since_time) {
@@ -272,12 +311,19 @@ async fn get_log(
         Ok(since_us) => since_us,
         Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
     };
+    let selector = match query.index_selector() {
+        Ok(selector) => selector,
+        Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
+    };
     let permit = match state.acquire(1) {
         Ok(permit) => permit,
         Err(rejection) => return rejection.into_response(),
     };
     let dir = state.data_dir.run(&id);
     let sandbox = state.data_dir.sandbox(&id);
+    if let Err(rejection) = check_namespace(&dir, query.namespace.as_deref()) {
+        return rejection.into_response();
+    }
     if !dir.path().exists() {
         let message = format!("this agent has no run {id}; its files may have been collected\n");
         return (StatusCode::NOT_FOUND, message).into_response();
@@ -297,33 +343,46 @@ async fn get_log(
         instance,
         limit_bytes: query.limit_bytes,
     };
+    let has_headers = selector.is_some();
     // Open the log on a blocking thread, because finding its last lines may require scanning 50 MB.
-    let opened =
-        spawn_blocking(move || LogStream::open(&sandbox, dir.path(), &process, wanted)).await;
-    match opened.map_err(io::Error::other).flatten() {
-        Ok(log) if is_flag_set(query.framed.as_ref()) => {
-            let kind = [(header::CONTENT_TYPE, client::pipe::FRAMED_MEDIA_TYPE)];
-            (
-                kind,
-                Body::from_stream(log.with_permit(permit).into_frames()),
-            )
-                .into_response()
-        }
-        Ok(log) => {
-            let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
-            (
-                kind,
-                Body::from_stream(log.with_permit(permit).into_stream()),
-            )
-                .into_response()
-        }
-        Err(error) => (
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("cannot read the log: {error}\n"),
+    let opened = spawn_blocking(move || match selector {
+        Some(selector) => LogStream::open_indexes(dir, &selector, wanted),
+        None => LogStream::open(&sandbox, dir.path(), &process, wanted),
+    });
+    let log = match opened.await.map_err(io::Error::other).flatten() {
+        Ok(log) => log.with_permit(permit),
+        Err(error) => return log_failure(&error, has_headers),
+    };
+    let (kind, body) = if has_headers {
+        (
+            "application/octet-stream",
+            Body::from_stream(log.into_stream()),
         )
-            .into_response(),
-    }
+    } else if is_flag_set(query.framed.as_ref()) {
+        (
+            client::pipe::FRAMED_MEDIA_TYPE,
+            Body::from_stream(log.into_frames()),
+        )
+    } else {
+        (
+            "text/plain; charset=utf-8",
+            Body::from_stream(log.into_stream()),
+        )
+    };
+    ([(header::CONTENT_TYPE, kind)], body).into_response()
 }
+
+fn log_failure(error: &io::Error, is_of_indexes: bool) -> Response {
+    let status = if is_of_indexes && error.kind() == ErrorKind::NotFound {
+        StatusCode::NOT_FOUND
+    } else {
+        StatusCode::INTERNAL_SERVER_ERROR
+    };
+    (status, format!("cannot read the log: {error}\n")).into_response()
+}
+
+#[cfg(test)]
+mod pilot_tests;
 
 #[cfg(test)]
 mod tests {

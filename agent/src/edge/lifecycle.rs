@@ -2,6 +2,7 @@
 //! its checkpoint until it ends, unless it is a plain command. The decisions are made in `crate::lifecycle`.
 
 mod jobs;
+mod journals;
 mod records;
 mod worker;
 
@@ -15,6 +16,8 @@ use runtime::{ExitCause, RunId, RunSpec};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::journals::PilotJournals;
+pub(crate) use self::journals::read_ended_pilot;
 use super::event_writer::PodEventWriter;
 use super::prepare::RunPreparer;
 use super::probe::{self, Prober};
@@ -37,6 +40,7 @@ struct LifecycleServices {
     prober: Arc<Prober>,
     events: mpsc::Sender<Event>,
     event_writer: PodEventWriter,
+    journals: PilotJournals,
 }
 
 #[derive(Debug)]
@@ -58,6 +62,7 @@ impl LifecycleWorkers {
             data_dir,
             preparer,
             prober,
+            journals: PilotJournals::new(events.clone()),
             events,
             event_writer: PodEventWriter::spawn(client),
         };
@@ -106,6 +111,12 @@ impl LifecycleWorkers {
         };
         handle.stop.cancel();
         handle.wanted.closed().await;
+    }
+
+    /// Reports the last rows of a run that has exited, if it is a pilot.
+    pub(crate) async fn finish_journal(&self, id: &RunId) {
+        let dir = self.services.data_dir.run(id);
+        self.services.journals.finish(id, &dir).await;
     }
 
     /// Stops all workers.

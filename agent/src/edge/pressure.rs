@@ -7,6 +7,7 @@ mod disk_relief;
 mod evictor;
 mod files;
 mod idle_cpus;
+mod index_files;
 mod report;
 mod usage;
 

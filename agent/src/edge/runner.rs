@@ -45,6 +45,7 @@ use super::http::logs::tails::LogTailUploader;
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
 use super::pressure::PressureMonitor;
+use super::run_keeper::RunKeeper;
 use super::service_network::StartingSockets;
 use super::sync::address::AddressTracker;
 use super::sync::heartbeat::HeartbeatState;
@@ -269,9 +270,13 @@ impl Service {
         });
         info!(runs = found.len(), "recovered the runs on disk");
         for run in found {
+            let is_unreported = run.disk_state.end.is_some() && !run.disk_state.reported;
             let effects = core.adopt(&run.id, run.spec, run.disk_state, clock::now_ms());
             let dir = self.data_dir.run(&run.id);
-            let notes = lifecycle::status_notes(&dir).unwrap_or_default();
+            let mut notes = lifecycle::status_notes(&dir).unwrap_or_default();
+            if is_unreported {
+                notes.extend(lifecycle::read_ended_pilot(&dir));
+            }
             let removals = dir.removals().unwrap_or_default().into_iter();
             for note in removals.map(RunNote::FilesRemoved).chain(notes) {
                 core.handle(Event::Note(run.id.clone(), note), clock::now_ms());
@@ -308,6 +313,21 @@ impl Service {
             data_dir: self.data_dir.clone(),
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             retention: std::time::Duration::from_millis(self.options.retention_ms),
+        }
+    }
+
+    fn run_keeper(
+        &self,
+        events: &mpsc::Sender<Event>,
+        run_queries: &mpsc::Sender<RunListQuery>,
+        inventory: &InventoryUploader,
+    ) -> RunKeeper {
+        RunKeeper {
+            data_dir: self.data_dir.clone(),
+            min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
+            events: events.clone(),
+            run_queries: run_queries.clone(),
+            cluster: inventory.subscribe_synced(),
         }
     }
 
@@ -359,6 +379,7 @@ impl Service {
         let router = self.api_router(&preparer, &servers, run_queries.clone());
         let inventory = self.inventory(&agent, run_queries.clone());
         let disk_monitor = self.disk_monitor();
+        let keeper = self.run_keeper(&events, &run_queries, &inventory);
         let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
         let executors =
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
@@ -400,6 +421,7 @@ impl Service {
         let dialled = servers.clone();
         let dial = move || dialer.clone().run(dialled.clone());
         tasks.spawn(self.instance.clone().while_holder(dial));
+        tasks.spawn(keeper.run(client.clone(), agent.name.clone()));
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
         tasks.spawn(pressure.run(client.clone(), agent.name.clone(), run_queries));
         let api = direct.clone();

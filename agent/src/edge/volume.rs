@@ -87,6 +87,8 @@ pub(crate) struct PreparedVolumes {
     pub(crate) env: BTreeMap<String, BTreeMap<String, String>>,
     /// The Secrets with registry credentials.
     pub(crate) pull_secrets: Vec<PullSecret>,
+    /// The text of a pilot's script.
+    pub(crate) script: Option<String>,
 }
 
 /// Manages the volumes of all runs.
@@ -183,6 +185,7 @@ impl VolumeManager {
             env,
             files,
             pull_secrets,
+            script,
         } = content;
         let kept = self
             .persistent
@@ -217,6 +220,7 @@ impl VolumeManager {
             volumes,
             env,
             pull_secrets,
+            script,
         })
     }
 
@@ -228,7 +232,7 @@ impl VolumeManager {
         tokens: &mut IssuedTokens,
         report: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(ResolvedContent, String), String> {
-        let has_no_references = volume::references(pod).is_empty();
+        let has_no_references = volume::references(pod).is_empty() && !pod.lacks_script_text();
         let mut backoff = Backoff::exponential(MISSING_BACKOFF_MS.0, MISSING_BACKOFF_MS.1);
         loop {
             let config = async {

@@ -92,6 +92,9 @@ impl LifecycleState {
     /// Takes over the changeable parts of a newer spec.
     pub(crate) fn update_spec(&mut self, wanted: &RunSpec) {
         self.own.spec.extend_run(wanted.run_max_ms());
+        if let Some(pilot) = wanted.pilot.as_deref() {
+            self.own.directives.pilot = Some(pilot.clone());
+        }
         if wanted.pod().is_some() && self.own.spec.update_pod(wanted, true) {
             self.on_change();
         }
@@ -107,6 +110,10 @@ impl LifecycleState {
 
     /// Records the run's start time, in Unix microseconds. Only the first call counts.
     pub(crate) fn on_started(&mut self, at_us: i64, now: ProbeTime) {
+        // The time limit of a pilot applies to each index, and its supervisor enforces it.
+        if self.own.spec.is_pilot() {
+            return;
+        }
         // Only a Pod can get a time limit later. For another run, the record would be a needless write.
         if self.own.spec.pod().is_none() && self.own.spec.time_limit().is_none() {
             return;
@@ -270,7 +277,6 @@ impl LifecycleState {
             Some(pod) if pod.active_deadline == Some(limit) => {
                 format!("the Pod was active for longer than its deadline of {limit}")
             }
-            Some(pod) if pod.array => format!("ran longer than its time limit of {limit}"),
             Some(_) => format!("the Pod was active for longer than its pool's limit of {limit}"),
             None => format!("ran longer than the {limit} that its maxRunTime or its pool allows"),
         };

@@ -168,6 +168,28 @@ fn an_extension_moves_the_deadline_and_is_checkpointed() {
 }
 
 #[test]
+fn a_pilot_has_no_deadline_and_gets_its_ranges_as_directives() {
+    let mut records = LifecycleRecords::default();
+    records.spec.container_spec = Some(RunContainers {
+        is_pilot: true,
+        run_max_ms: Some(60_000),
+        ..RunContainers::default()
+    });
+    let checkpoint = records.spec.clone();
+    let mut state = LifecycleState::new(records, 0, at(1));
+    state.on_started(at(100).us, at(100));
+    assert_eq!(state.check_deadline(at(1_000)), None);
+
+    let mut wanted = checkpoint.clone();
+    wanted.pilot = Some(Box::default());
+    state.update_spec(&wanted);
+    // A restarted agent has only the checkpoint, until the servers have listed the task.
+    state.update_spec(&checkpoint);
+    assert!(state.records().directives.pilot.is_some());
+    assert_eq!(state.records().spec, checkpoint);
+}
+
+#[test]
 fn the_deadline_also_applies_to_a_run_that_is_stopping() {
     let mut state = state_of(&container(ContainerRole::Main, None), Some(60_000));
     state.on_started(at(100).us, at(100));

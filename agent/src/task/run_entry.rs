@@ -1,16 +1,21 @@
 //! `RunEntry`: one run, its task's stored status, and the timing of its status reports.
 
+mod pilot;
+
 use std::sync::Arc;
 
 use manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::restore::PodOrigin;
+use runtime::container_spec::pilot_head;
 use runtime::exit::ToleratedInterruptions;
 use runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
 use serde_json::{Value, json};
 
+use self::pilot::PilotReports;
 use super::containers_report::ContainersReport;
 use super::observed::ObservedTask;
+use super::pilot::PilotPosition;
 use super::run::RunState;
 use super::status::{ObservedStatus, RunNotes, StoredTaskState};
 
@@ -24,7 +29,7 @@ pub struct StatusReport {
     /// Name of the task.
     pub name: String,
     /// The resourceVersion that the report is based on. It is a precondition, so that this run's
-    /// status cannot overwrite the next run's.
+    /// status cannot overwrite the next run's. See [`Self::precondition`] for the exception.
     pub version: u64,
     /// The merge patch of `status`.
     pub status: Value,
@@ -40,6 +45,8 @@ pub(super) enum ReportContent {
     /// The files that were removed, which may be long after the run's end. The task stays in this
     /// state.
     RemovedFiles(TaskState, Vec<RemovedFiles>),
+    /// The progress of a pilot. The task stays in this state.
+    PilotProgress(TaskState),
 }
 
 impl StatusReport {
@@ -48,7 +55,16 @@ impl StatusReport {
     pub fn state(&self) -> TaskState {
         match &self.content {
             ReportContent::Status(observed) => observed.state(),
-            ReportContent::RemovedFiles(state, _) => *state,
+            ReportContent::RemovedFiles(state, _) | ReportContent::PilotProgress(state) => *state,
+        }
+    }
+
+    /// Returns the resourceVersion that the task must have. The progress of a pilot needs none.
+    #[must_use]
+    pub const fn precondition(&self) -> Option<u64> {
+        match self.content {
+            ReportContent::Status(_) | ReportContent::RemovedFiles(..) => Some(self.version),
+            ReportContent::PilotProgress(_) => None,
         }
     }
 
@@ -109,6 +125,10 @@ pub(super) struct RunEntry {
     pub(super) is_abandoned: bool,
     /// Whether the run is that of a Pod which no longer exists.
     pub(super) is_deleted_pod: bool,
+    /// For a pilot: the name of the RunHistory that gets its rows.
+    pub(super) pilot_head: Option<String>,
+    /// The last resourceVersion at which the task was seen not to have ended, or 0.
+    pub(super) live_version: u64,
     /// The time from which the run's files may be deleted by garbage collection, in milliseconds.
     pub(super) gc_at_ms: Option<u64>,
     /// The grace period, from the latest version of the task.
@@ -129,6 +149,7 @@ pub(super) struct RunEntry {
     backoff: Option<ReportBackoff>,
     /// Consecutive failed reports.
     failures: u32,
+    pilot: PilotReports,
 }
 
 /// Backoff after a failed report. Before `until_ms`, the agent does not report the same `state`
@@ -161,6 +182,11 @@ impl RunEntry {
                 .as_ref()
                 .is_some_and(|parent| parent.run.is_none()),
             grace_ms: spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS),
+            pilot_head: spec
+                .container_spec
+                .as_ref()
+                .and_then(|run| run.pilot_head.clone()),
+            live_version: 0,
             spec,
             is_abandoned: false,
             is_deleted_pod: false,
@@ -172,6 +198,7 @@ impl RunEntry {
             detail_due_ms: None,
             backoff: None,
             failures: 0,
+            pilot: PilotReports::default(),
         }
     }
 
@@ -206,11 +233,19 @@ impl RunEntry {
         }
         self.grace_ms = observed.grace_ms;
         self.is_foreign = false;
+        self.pilot_head = pilot_head(&observed.task);
+        if !observed.state.is_terminal() {
+            self.live_version = observed.version;
+        }
         // No report depends on the Mesos updates, which would be a third of a retained run.
-        let status = TaskStatus {
+        let mut status = TaskStatus {
             updates: Vec::new(),
             ..observed.task.status.clone().unwrap_or_default()
         };
+        if let Some(pilot) = &observed.task.spec.pilot {
+            self.pilot.stored = PilotPosition::of(&status.pilot.take().unwrap_or_default());
+            self.pilot.recorded_rows = pilot.recorded_rows;
+        }
         self.stored = Some(StoredStatus {
             version: observed.version,
             status,
@@ -225,8 +260,10 @@ impl RunEntry {
     /// cluster's resourceVersions may be lower.
     pub(super) fn reset_for_new_cluster(&mut self) {
         self.is_foreign = true;
+        self.live_version = 0;
         (self.stored, self.reported) = (None, None);
         (self.backoff, self.failures) = (None, 0);
+        self.pilot = PilotReports::default();
     }
 
     /// Whether the servers have yet to store a status of this run that the agent has, or is about to have.
@@ -242,6 +279,10 @@ impl RunEntry {
     /// Records that the servers stored a report, which gave the task this resourceVersion.
     pub(super) fn on_stored(&mut self, version: u64, content: ReportContent) {
         (self.backoff, self.failures) = (None, 0);
+        if matches!(content, ReportContent::PilotProgress(_)) {
+            self.pilot.awaited_version = version;
+            return;
+        }
         // The watch may already have shown a later version.
         if let Some(stored) = &mut self.stored
             && stored.version <= version
@@ -251,8 +292,10 @@ impl RunEntry {
                 ReportContent::Status(observed) => {
                     stored.status.state = observed.state();
                     stored.status.conditions = observed.conditions(&stored.status.conditions);
+                    self.pilot.stored = self.pilot.sent.unwrap_or(self.pilot.stored);
                 }
                 ReportContent::RemovedFiles(_, all) => stored.status.removed_files.clone_from(all),
+                ReportContent::PilotProgress(_) => {}
             }
         }
         if let ReportContent::Status(observed) = content {
@@ -298,12 +341,26 @@ impl RunEntry {
 
     /// Returns the report that is due, if any.
     pub(super) fn next_report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
-        if self.is_abandoned {
+        if let Some(progress) = &mut self.notes.pilot {
+            progress.drop_recorded(self.pilot.recorded_rows);
+        }
+        let stored = self.stored.as_ref();
+        let awaits_watch = stored.is_some_and(|stored| stored.version < self.pilot.awaited_version);
+        if self.is_abandoned || awaits_watch {
             return ReportDue::Nothing;
         }
-        match self.status_report(id, agent, now_ms) {
+
+        let due = match self.status_report(id, agent, now_ms) {
             ReportDue::Nothing => self.removal_report(id, now_ms),
             due @ (ReportDue::Later(_) | ReportDue::Now(_)) => due,
+        };
+        if matches!(due, ReportDue::Now(_)) {
+            return due;
+        }
+        // Progress does not wait for a detail. The response to its report brings the run here again.
+        match self.progress_report(id, now_ms) {
+            ReportDue::Nothing => due,
+            progress @ (ReportDue::Later(_) | ReportDue::Now(_)) => progress,
         }
     }
 
@@ -388,11 +445,15 @@ impl RunEntry {
         if let Some(parent) = self.spec.parent_run() {
             status["parentContainerId"] = format!("{}-{}", parent.uid(), parent.attempt()).into();
         }
+        let version = stored.version;
+        if let Some(pilot) = self.pilot_patch(Some(&observed)) {
+            status["pilot"] = pilot;
+        }
         ReportDue::Now(Box::new(StatusReport {
             id: id.clone(),
             namespace: self.spec.namespace.clone(),
             name: self.spec.name.clone(),
-            version: stored.version,
+            version,
             status,
             content: ReportContent::Status(Box::new(observed)),
         }))

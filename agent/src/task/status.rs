@@ -8,11 +8,13 @@ use manifests::condition::{self, Condition};
 use manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use runtime::exit::{TerminalStatus, ToleratedInterruptions};
+use runtime::pilot::JournalUpdate;
 use runtime::stop::KillStage;
 use runtime::{RunExit, StartBlocker, StopReason};
 use serde_json::{Value, json};
 
 use super::containers_report::ContainersReport;
+use super::pilot::PilotProgress;
 use super::run::RunState;
 
 /// How long a launch or fetch may take before the agent reports the state Starting. Most runs reach
@@ -42,6 +44,10 @@ pub enum RunNote {
     CheckResult(Option<i32>),
     /// The agent has removed files of the run. It lasts until the next removal of the same kind.
     FilesRemoved(RemovedFiles),
+    /// What a pilot's journal has after this number of rows.
+    Journal(u32, JournalUpdate),
+    /// Why the rest of a pilot's journal cannot be read or synced. It is never cleared.
+    JournalFault(String),
 }
 
 /// The details of a run that are reported along with its state.
@@ -58,6 +64,10 @@ pub(super) struct RunNotes {
     pub(super) is_suspended: bool,
     pub(super) removed_files: Vec<RemovedFiles>,
     checks: CheckNotes,
+    /// Why the rest of a pilot's journal is unknown.
+    pub(super) journal_fault: Option<String>,
+    /// Set for a pilot whose journal has been read.
+    pub(super) pilot: Option<Box<PilotProgress>>,
 }
 
 /// The results of a Mesos task's checks. Those that this agent process has not determined yet are
@@ -110,6 +120,10 @@ impl RunNotes {
                     .retain(|earlier| earlier.kind != removal.kind);
                 self.removed_files.push(removal);
             }
+            RunNote::Journal(first_row, update) => {
+                self.pilot.get_or_insert_default().extend(first_row, update);
+            }
+            RunNote::JournalFault(message) => self.journal_fault = Some(message),
         }
     }
 }
@@ -176,6 +190,11 @@ impl ObservedStatus {
 
     pub(super) const fn state(&self) -> TaskState {
         self.summary.state
+    }
+
+    /// Returns the terminal status and its time in Unix microseconds, if the run has ended.
+    pub(super) fn end(&self) -> Option<(&TerminalStatus, i64)> {
+        Some((&self.summary, self.finished_us?))
     }
 
     fn is_frozen(&self) -> bool {
@@ -390,6 +409,14 @@ fn final_status(
     let local_reason = killed.filter(|stop| !(is_killing && stop.is_failure()));
     let stop_reason = local_reason.or(stored_reason);
     let status = end.terminal_status(stop_reason, stored.tolerated);
+    if status.state == TaskState::Finished && notes.journal_fault.is_some() {
+        return TerminalStatus {
+            state: TaskState::Failed,
+            reason: Some(JOURNAL_FAILED),
+            message: notes.journal_fault.clone(),
+            ..TerminalStatus::default()
+        };
+    }
     let cause = end.effective_stop(stop_reason);
     if cause.is_some_and(StopReason::is_failure)
         && let Some(fault) = &notes.failure
@@ -409,6 +436,9 @@ fn final_status(
     }
     status
 }
+
+/// The `status.reason` of a pilot that has exited with success, but whose results may be incomplete.
+const JOURNAL_FAILED: &str = "JournalFailed";
 
 /// The `status.reason` of a run that the agent has frozen.
 const PAUSED: &str = "Paused";

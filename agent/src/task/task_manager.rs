@@ -6,6 +6,7 @@ mod groups;
 mod intake;
 mod inventory;
 mod launch_queue;
+mod pilots;
 mod pods;
 mod reports;
 mod shutdown;
@@ -50,6 +51,10 @@ pub enum Event {
     Observed(Box<ObservedTask>),
     /// The task with this uid was deleted or is no longer bound to this agent.
     Deleted(String),
+    /// No row names this one of [`TaskManager::deleted_runs`].
+    HasNoRows(RunId),
+    /// Rows name this one of [`TaskManager::deleted_runs`], and its files are now kept for them.
+    Kept(RunId),
     /// A lifecycle event of a run.
     Run(RunId, RunEvent),
     /// A status detail of a run that does not change its state.
@@ -127,6 +132,8 @@ pub struct TaskManager {
     timers: BTreeSet<(u64, RunId)>,
     /// The latest runs whose removal was scheduled, with its time, by namespace.
     retained: BTreeMap<String, VecDeque<(u64, RunId)>>,
+    /// The runs whose task has gone, until the servers have said whether rows name them.
+    unsorted: BTreeSet<RunId>,
     launch_queue: LaunchQueue,
     executors: DefaultExecutors,
     /// Runs that may have something to report.
@@ -155,6 +162,7 @@ impl TaskManager {
             runs: BTreeMap::new(),
             timers: BTreeSet::new(),
             retained: BTreeMap::new(),
+            unsorted: BTreeSet::new(),
             launch_queue: LaunchQueue::default(),
             executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
@@ -192,6 +200,8 @@ impl TaskManager {
             Event::Synced(all) => self.on_synced(&all, now_ms, &mut effects),
             Event::Observed(observed) => self.on_observed(&observed, now_ms, &mut effects),
             Event::Deleted(uid) => self.on_deleted(&uid, now_ms, &mut effects),
+            Event::HasNoRows(id) => self.on_no_rows(&id, now_ms),
+            Event::Kept(id) => self.on_kept(&id),
             Event::Run(id, RunEvent::Interrupted) => self.resume_pod(&id, now_ms, &mut effects),
             Event::Run(id, run_event) => self.apply(&id, run_event, now_ms, &mut effects),
             Event::Note(id, note) => {

@@ -7,6 +7,7 @@
 mod faults;
 mod finished;
 mod groups;
+mod pilots;
 mod restored;
 
 use std::fmt::Write;
@@ -559,9 +560,12 @@ impl ManagerFixture {
         }
     }
 
-    /// Handles one event and describes its effects.
+    /// Handles one event and describes its effects. No run has rows.
     fn handle(&mut self, event: Event) -> String {
-        let effects = self.manager.handle(event, self.now_ms);
+        let mut effects = self.manager.handle(event, self.now_ms);
+        for (id, _) in self.manager.deleted_runs(None) {
+            effects.extend(self.manager.handle(Event::HasNoRows(id), self.now_ms));
+        }
         let word = |effect: &Effect| match effect {
             Effect::Checkpoint(id, _) => format!("checkpoint {}", id.attempt()),
             Effect::Fetch(id) => format!("fetch {}", id.attempt()),

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
 use manifests::codec;
 use manifests::kinds::submission::SealedVariables;
 use manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
-use manifests::wire::{ConfigData, config_key};
+use manifests::wire::{ConfigData, PILOT_SCRIPTS, config_key};
 use runtime::container_spec::RunContainers;
 
 use super::VolumeConfigError;
@@ -123,6 +123,19 @@ impl ConfigSources {
                  their key is gone; `stoa rerun --export=ALL` replaces them",
                 sealed.user
             ))
+        })
+    }
+
+    /// Returns the text of a pilot's script.
+    pub(super) fn pilot_script(&self) -> Result<String, VolumeConfigError> {
+        let key = config_key(PILOT_SCRIPTS, &self.identity.namespace, &self.identity.uid);
+        let script = self.objects.get(&key);
+        let text = script.and_then(|script| script.text.values().next());
+        text.cloned().ok_or_else(|| {
+            VolumeConfigError::Invalid(
+                "the pilot's array was changed or deleted before the pilot got its script"
+                    .to_owned(),
+            )
         })
     }
 

@@ -390,6 +390,7 @@ fn router(cluster: Arc<FakeCluster>) -> Router {
         .route("/apis/stoa.dev/v1/tasks", get(tasks))
         .route("/apis/stoa.dev/v1/transactions", post(transaction))
         .route("/apis/stoa.dev/v1/agents/{name}/config", post(config))
+        .route("/apis/stoa.dev/v1/agents/{name}/keptruns", post(kept_runs))
         .route("/apis/stoa.dev/v1/agents", post(create_agent))
         .route(
             "/apis/stoa.dev/v1/agents/{name}",
@@ -612,6 +613,14 @@ async fn patch_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Re
     let version: u64 = version.as_str().map_or(0, |text| text.parse().unwrap());
     agent["metadata"]["resourceVersion"] = json!((version + 1).to_string());
     axum::Json(agent.clone()).into_response()
+}
+
+/// This cluster has no RunHistory.
+async fn kept_runs(axum::Json(request): axum::Json<serde_json::Value>) -> Response {
+    let count = |list: &str| request[list].as_array().unwrap().len();
+    let task_heads = vec![(); count("tasks")];
+    let heads_exist = vec![false; count("heads")];
+    axum::Json(json!({"taskHeads": task_heads, "headsExist": heads_exist})).into_response()
 }
 
 async fn heartbeat(

@@ -27,6 +27,7 @@ mod namespace_user;
 mod network;
 mod oom_score;
 mod paused;
+mod pilot;
 mod pod_host;
 mod pod_images;
 mod pod_isolation;
@@ -169,6 +170,14 @@ fn trials() -> Vec<Trial> {
             leftover_children_are_killed_with_their_process
             a_failed_process_is_restarted
             exec_joins_the_environment_of_the_process
+        }
+        pilot {
+            each_index_has_its_own_result_files_and_processes
+            the_time_limit_applies_to_each_index
+            cancelled_indexes_are_stopped_or_skipped
+            a_stopped_pilot_stops_its_index_and_starts_no_other
+            a_missing_program_fails_the_index_and_a_missing_directory_the_pilot
+            an_index_whose_launcher_dies_is_no_success
         }
         task_lifecycle {
             the_program_of_a_script_gets_the_signal_and_the_grace_period

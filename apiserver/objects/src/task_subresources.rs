@@ -15,22 +15,25 @@ pub struct StreamSubresource {
     pub parameters: &'static [&'static str],
 }
 
+/// The parameters of a log request that are passed on to the agent.
+pub const LOG_PARAMETERS: &[&str] = &[
+    "follow",
+    "tailLines",
+    "sinceSeconds",
+    "sinceTime",
+    "limitBytes",
+    "stream",
+    "container",
+    "timestamps",
+    "framed",
+];
+
 /// All subresources with a streamed response.
 pub const STREAM_SUBRESOURCES: &[StreamSubresource] = &[
     StreamSubresource {
         name: "log",
         verb: "get",
-        parameters: &[
-            "follow",
-            "tailLines",
-            "sinceSeconds",
-            "sinceTime",
-            "limitBytes",
-            "stream",
-            "container",
-            "timestamps",
-            "framed",
-        ],
+        parameters: LOG_PARAMETERS,
     },
     StreamSubresource {
         name: "sockets",

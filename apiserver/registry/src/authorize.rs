@@ -354,7 +354,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         ("coordination.k8s.io", "leases", "") => {
             verb == "get" && request.namespace == LEASE_NAMESPACE
         }
-        (GROUP, "agents", "logtails") => request.name == agent && verb == "create",
+        (GROUP, "agents", "logtails" | "keptruns") => request.name == agent && verb == "create",
         (GROUP, "imagearchives", "" | "chunk") => matches!(verb, "get" | "list"),
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
         // `plugins/agent.rs` limits the patch to the removal of the finalizer.

@@ -7,6 +7,7 @@
 pub mod copy;
 
 mod array_annotations;
+mod array_lifetimes;
 mod auth_snippets;
 mod claim_records;
 mod expanded_commands;
@@ -60,6 +61,8 @@ const TO_BASELINE: &[Step] = &[
     login_times::STEP,
     offer_minimums::STEP,
     role_pools::STEP,
+    // Before the Job controller starts, which would delete an array whose week has passed.
+    array_lifetimes::STEP,
 ];
 
 /// These need servers of the release after 0.5.0.
@@ -67,6 +70,8 @@ const TO_VERSION_4: &[Step] = &[
     stop_digest::STEP,
     expanded_commands::GROUPS,
     expanded_commands::TASKS,
+    // Again, for the arrays that were submitted during a rolling upgrade.
+    array_lifetimes::STEP,
 ];
 
 /// A step's number is its position in this table, and clusters have stored those numbers. So a released

@@ -37,6 +37,8 @@ pub mod naming;
 
 pub(crate) mod parent;
 
+pub mod pilot;
+
 pub(crate) mod pod;
 
 pub(crate) mod pods_only;

@@ -70,6 +70,14 @@ pub fn is_pod_task(task: &Value) -> bool {
     field!(Task, spec.pod?).has_key(task)
 }
 
+/// The annotation of a pilot with the SHA-256 of the submission that it was admitted for.
+pub(crate) const SUBMISSION_DIGEST_ANNOTATION: &str = "stoa.dev/submission-digest";
+
+/// Returns true if the object is a pilot of an array.
+pub(crate) fn is_pilot(task: &Value) -> bool {
+    field!(Task, spec.pilot?).is_set(task)
+}
+
 /// Returns true if a Mesos framework has launched the task, and a limit has not let it start yet.
 pub(crate) fn is_waiting_launch(task: &Value) -> bool {
     field!(Task, spec.mesos?).is_set(task)

@@ -15,6 +15,8 @@ pub(crate) mod update;
 
 pub mod patch;
 
+mod pilot;
+
 mod pod_copy;
 
 mod pod_binding;

@@ -387,6 +387,9 @@ pub struct Options {
     /// See [`manifests::wire::DELETING_CONTROLLER`]. It counts only in the controllers' requests.
     #[serde(skip_serializing)]
     pub controller: Option<String>,
+    /// See [`manifests::wire::KEEP_ROWS`]. Only the controllers may set it.
+    #[serde(skip_serializing)]
+    pub keep_rows: bool,
 }
 
 /// The preconditions of a deletion.

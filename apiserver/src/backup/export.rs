@@ -278,7 +278,7 @@ pub fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
         ("" | "events.k8s.io", "events")
         | ("coordination.k8s.io", "leases")
         | ("storage.k8s.io", "csistoragecapacities")
-        | (GROUP, "offers" | "peersets") => true,
+        | (GROUP, "offers" | "peersets" | "runhistories") => true,
         ("", "configmaps") => name == "kube-root-ca.crt",
         ("", "serviceaccounts") => {
             let settings = [

@@ -258,9 +258,11 @@ fn system_roles() -> [Value; 5] {
     ]
 }
 
-/// Stoa's namespaced resources, with their status subresources, and the logs and sockets of tasks.
+/// Stoa's namespaced resources, with their status subresources, the logs of rows, and the logs and
+/// sockets of tasks.
 fn viewable_resources() -> Vec<String> {
-    let mut viewed = Vec::from(["tasks/log", "tasks/sockets", "usage"].map(str::to_owned));
+    let others = ["runhistories/log", "tasks/log", "tasks/sockets", "usage"];
+    let mut viewed = Vec::from(others.map(str::to_owned));
     for (_, plural) in namespaced_kinds() {
         viewed.extend([format!("{plural}/status"), plural]);
     }
@@ -330,6 +332,12 @@ fn edit_rules() -> Vec<Value> {
         rule(&[""], POD_ACCESS, READ),
         rule(&[""], POD_ACCESS, WRITE),
         rule(&["stoa.dev"], &editable_resources(), WRITE),
+        // Whoever could write a row could claim a colleague's files.
+        rule(
+            &["stoa.dev"],
+            &["runhistories"],
+            &["delete", "deletecollection"],
+        ),
         rule(
             &["stoa.dev"],
             &["offers/accept", "offers/decline"],
@@ -446,7 +454,13 @@ mod tests {
             viewed.contains("tasks tasks/log tasks/sockets tasks/status"),
             "{viewed}"
         );
-        for kind in ["offers", "agents", "resourcepools", "revocations"] {
+        for kind in [
+            "offers",
+            "agents",
+            "resourcepools",
+            "revocations",
+            "runhistories",
+        ] {
             assert!(!edited.contains(kind), "{edited}");
         }
         assert!(!viewed.contains("peersets"), "{viewed}");

@@ -65,6 +65,14 @@ fn namespaces_with_quota(view: &StoreView, namespaces: &BTreeSet<&String>) -> BT
 
 /// False if the write cannot add anything that a quota counts.
 fn may_grow(write: &ObjectWrite) -> bool {
+    // An array writes its rows and its pilots' ranges several times a second, and must not queue for that.
+    let is_patch = matches!(write.action, WriteAction::Patch(_));
+    if write.resource.plural == "runhistories"
+        || is_patch && write.is_task() && write.input.value["spec"]["pilot"].is_object()
+    {
+        return false;
+    }
+
     match write.action {
         WriteAction::Delete(_) => false,
         WriteAction::Create | WriteAction::Apply => true,

@@ -41,6 +41,7 @@ const EXTRAS: [(&str, &str); 33] = [
     ("POST", "/apis/stoa.dev/v1/agents/a1/token"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/csi"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/logtails"),
+    ("POST", "/apis/stoa.dev/v1/agents/a1/keptruns"),
     ("POST", "/apis/stoa.dev/v1/imagearchives"),
     ("DELETE", "/apis/stoa.dev/v1/imagearchives?name=a"),
     ("POST", "/apis/stoa.dev/v1/imagearchives/a/chunk"),

@@ -5,6 +5,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod agent_group;
+pub(crate) mod array;
 pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
 pub mod deletion;

@@ -22,7 +22,10 @@ use crate::final_state::task_result;
 use crate::output;
 use crate::wait::WaitTimeout;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Most work stops within a few of these. The interval then doubles, up to the next constant.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// The status of a busy array changes many times a second, and each change is a conflict.
 const CONFLICTS_MAX: usize = 100;
@@ -99,6 +102,11 @@ async fn resolve(cluster: &ClusterConnection, text: &str) -> CliResult<(CancelTa
         if task.spec.pod.is_some() && task_result(&task).is_none() {
             return resolve_pod(cluster, &task).await;
         }
+        if let Some(pilot) = &task.spec.pilot
+            && task_result(&task).is_none()
+        {
+            return resolve_pilot(cluster, &task, &pilot.job).await;
+        }
     }
     Ok((CancelTarget { work, indexes }, object))
 }
@@ -117,9 +125,32 @@ async fn resolve_pod(cluster: &ClusterConnection, task: &Task) -> CliResult<(Can
     let Some(index) = work::index_of(task) else {
         return Err(refusal().hint(format!("`stoa cancel job/{job}` stops its whole Job")));
     };
+    resolve_index(cluster, job, index).await
+}
+
+/// A pilot stands for the index that it runs. Killing it would only move that index to another.
+async fn resolve_pilot(
+    cluster: &ClusterConnection,
+    task: &Task,
+    job: &str,
+) -> CliResult<(CancelTarget, Value)> {
+    let status = task.status.as_ref();
+    let Some(running) = status.and_then(|status| status.pilot.as_ref()?.running.as_ref()) else {
+        let name = task.name_any();
+        let error = CliError::new(format!("task/{name} is a pilot that runs no index now"));
+        return Err(error.hint(format!("`stoa cancel job/{job}` stops its whole array")));
+    };
+    resolve_index(cluster, job, running.index).await
+}
+
+async fn resolve_index(
+    cluster: &ClusterConnection,
+    job: &str,
+    index: i32,
+) -> CliResult<(CancelTarget, Value)> {
     let work = WorkRef {
         kind: WorkKind::Job,
-        name: job.clone(),
+        name: job.to_owned(),
     };
     let (work, object) = work::find(cluster, &work.to_string()).await?;
     let indexes = Some(IndexSet::default().with([index].into_iter()));
@@ -132,6 +163,7 @@ async fn wait_for_end(
     deadline: Instant,
 ) -> CliResult {
     let path = work::object_path(cluster, &target.work);
+    let mut interval = FIRST_POLL_INTERVAL;
     // `stoa run --rm` deletes a task at its end.
     while let Some(object) = cluster.find(&path).await? {
         match target.has_succeeded(&object)? {
@@ -139,7 +171,10 @@ async fn wait_for_end(
                 return output::line(&format!("{target} succeeded before it was stopped"));
             }
             Some(false) => break,
-            None if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            None if Instant::now() < deadline => {
+                tokio::time::sleep(interval).await;
+                interval = POLL_INTERVAL_MAX.min(interval * 2);
+            }
             None => {
                 let namespace = cluster.namespace_flag(&cluster.namespace);
                 let hint = format!(

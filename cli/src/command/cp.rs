@@ -14,6 +14,7 @@ use futures::future::Either;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+use super::history::last_run::{self, LastRow, LastRun};
 use super::task_stream::{self, CHUNK_BYTES, QUEUE_CHUNKS, TaskStream};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
@@ -26,7 +27,8 @@ use copy_path::CopyPath;
 #[command(
     after_help = "Write the path in the task as TASK:PATH. If TO is an existing directory, FROM is copied \
          into it; otherwise TO is the name of the copy. DIR/. copies the contents of DIR. \
-         Of a task that has ended, only the sandbox is left, and PATH is relative to that."
+         Of a task that has ended, only the sandbox is left, and PATH is relative to that. \
+         NAME_7:PATH reads the sandbox of an index of an array."
 )]
 pub(crate) struct Args {
     /// Source file or directory
@@ -45,7 +47,7 @@ pub(crate) struct Args {
 /// The container to copy to or from.
 struct CopyContainer<'a> {
     cluster: &'a ClusterConnection,
-    task: &'a str,
+    task: String,
     container: Option<&'a str>,
 }
 
@@ -53,19 +55,25 @@ struct CopyContainer<'a> {
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let container = args.container.as_deref();
-    let peer = |task| {
-        Ok::<_, CliError>(CopyContainer {
-            cluster: &cluster,
-            task: task_stream::parse_task_name(task)?,
-            container,
-        })
+    let peer = |task| CopyContainer {
+        cluster: &cluster,
+        task,
+        container,
     };
     match (CopyPath::parse(&args.from), CopyPath::parse(&args.to)) {
-        (CopyPath::InTask(task, path), CopyPath::Local(to)) => {
-            Box::pin(peer(task)?.download(path, to)).await
+        (CopyPath::InTask(word, path), CopyPath::Local(to)) => {
+            match Box::pin(locate(&cluster, word)).await? {
+                LastRun::Task(task) => Box::pin(peer(task).download(path, to)).await,
+                LastRun::Row(row) => Box::pin(download_row(&cluster, &row, path, to)).await,
+            }
         }
-        (CopyPath::Local(from), CopyPath::InTask(task, path)) => {
-            peer(task)?.upload(from, path).await
+        (CopyPath::Local(from), CopyPath::InTask(word, path)) => {
+            match Box::pin(locate(&cluster, word)).await? {
+                LastRun::Task(task) => peer(task).upload(from, path).await,
+                // The files could reach the next index of its pilot.
+                LastRun::Row(_) => Err(CliError::new(format!("cannot copy into {word}"))
+                    .hint("give an array its input in a shared directory or a volume")),
+            }
         }
         (CopyPath::Local(_), CopyPath::Local(_)) => {
             Err(CliError::usage("neither path is in a task")
@@ -76,6 +84,35 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
                 .hint("copy to a local path first, then to the other task"))
         }
     }
+}
+
+/// Returns the task that a word names, or the last run of `NAME_7`.
+async fn locate(cluster: &ClusterConnection, word: &str) -> CliResult<LastRun> {
+    match last_run::of_index(cluster, word).await? {
+        Some(run) => Ok(run),
+        None => Ok(LastRun::Task(
+            task_stream::parse_task_name(word)?.to_owned(),
+        )),
+    }
+}
+
+/// Copies from a run that has no Task of its own.
+async fn download_row(
+    cluster: &ClusterConnection,
+    row: &LastRow,
+    path: &str,
+    to: &Path,
+) -> CliResult {
+    let (_, name) = copy_path::split(path);
+    let target = copy_path::download_target(name, to)?;
+    let body = sandbox::open_row_archive(cluster, row, path).await?;
+    let (chunks, archive) = mpsc::channel(QUEUE_CHUNKS);
+    let name = name.to_owned();
+    let unpacked = spawn_blocking(move || unpack(ChunkReader::new(archive), &name, &target));
+    let received = sandbox::receive(body, chunks).await;
+    let unpacked = unpacked.await.map_err(io::Error::other)?;
+    received?;
+    unpacked.map_err(|e| CliError::new(format!("cannot write {}", to.display())).with_cause(e))
 }
 
 impl CopyContainer<'_> {
@@ -92,9 +129,9 @@ impl CopyContainer<'_> {
         let transfer = match session {
             Ok(session) => Either::Left(run_tar(session, None, Some(chunks))),
             Err(refused) => {
-                let body = Box::pin(sandbox::open_archive(self.cluster, self.task, path)).await;
+                let body = Box::pin(sandbox::open_archive(self.cluster, &self.task, path)).await;
                 if body.is_err() {
-                    Box::pin(sandbox::check_complete(self.cluster, self.task, path)).await?;
+                    Box::pin(sandbox::check_complete(self.cluster, &self.task, path)).await?;
                 }
                 Either::Right(sandbox::receive(body?.ok_or(refused)?, chunks))
             }
@@ -106,7 +143,7 @@ impl CopyContainer<'_> {
         // Report tar's error first: it explains why the archive is invalid.
         tar_result?;
         if is_from_sandbox {
-            Box::pin(sandbox::check_complete(self.cluster, self.task, path)).await?;
+            Box::pin(sandbox::check_complete(self.cluster, &self.task, path)).await?;
         }
         unpacked.map_err(|e| CliError::new(format!("cannot write {}", to.display())).with_cause(e))
     }
@@ -146,7 +183,7 @@ impl CopyContainer<'_> {
         let container = self.container.map(|name| ("container", name));
         let pairs = words.chain(streams).chain(stdin).chain(container);
         let pairs: Vec<(&str, &str)> = pairs.collect();
-        task_stream::open(self.cluster, self.task, "exec", &pairs).await
+        task_stream::open(self.cluster, &self.task, "exec", &pairs).await
     }
 }
 

@@ -1,9 +1,10 @@
 //! `stoa exec`.
 
+use super::history::last_run::{self, LastRun};
 use super::pod_choice::TaskArg;
 use super::task_stream::{self, LocalStreams};
 use crate::connect::ConnectionFlags;
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 
 /// Flags of `exec`.
 #[derive(Debug, clap::Args)]
@@ -34,7 +35,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     }
     .available();
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let task = args.task.choose(&cluster, "is not a task").await?.name;
+    let task = match Box::pin(last_run::of_index(&cluster, &args.task.task)).await? {
+        Some(LastRun::Task(name)) => name,
+        Some(LastRun::Row(row)) if row.is_running => row.origin.source.task,
+        Some(LastRun::Row(_)) => {
+            return Err(CliError::new(format!("{} is not running", args.task.task)));
+        }
+        None => args.task.choose(&cluster, "is not a task").await?.name,
+    };
     let words = args.command.iter().map(|word| ("command", word.as_str()));
     let container = args
         .container

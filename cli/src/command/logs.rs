@@ -1,6 +1,11 @@
 //! `stoa logs`.
 
+mod array;
+mod displaced;
+mod follow_array;
 mod follow_job;
+mod index_printer;
+mod index_stream;
 mod job_runs;
 mod sources;
 
@@ -16,6 +21,7 @@ use why::explain;
 
 use self::job_runs::JobRuns;
 use self::sources::ContainerLog;
+use super::history;
 use super::pod_choice::TaskArg;
 use super::task_paths::{self, TaskPaths};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
@@ -64,7 +70,7 @@ pub(crate) struct Args {
     /// Show the logs of all containers, including init containers
     #[arg(long, conflicts_with = "container")]
     all_containers: bool,
-    /// Prefix each line with the names of its Pod and container
+    /// Prefix each line with the names of its Pod and container, or of its index
     #[arg(long)]
     prefix: bool,
     /// Prefix each line with a timestamp
@@ -73,7 +79,7 @@ pub(crate) struct Args {
     /// Output stream to show
     #[arg(long, default_value = "all", value_name = "STREAM")]
     stream: LogStreamArg,
-    /// Show the logs of this attempt, counted from 0 [default: the latest]
+    /// Show the logs of this attempt, counted from 0 [default: the latest, and all for an array]
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
     /// Show the logs of the attempt before the latest
@@ -110,6 +116,42 @@ impl LogStreamArg {
     }
 }
 
+impl Args {
+    /// Returns the number of last lines to print. A run that began after the command is printed whole.
+    fn tail_lines(&self, is_new: bool) -> Option<i64> {
+        let default = self.selector.as_ref().map(|_| SELECTOR_TAIL_LINES);
+        self.tail.or(default).filter(|lines| *lines >= 0 && !is_new)
+    }
+
+    const fn is_whole_log(&self, tail: Option<i64>) -> bool {
+        tail.is_none() && self.since.is_none() && self.since_time.is_none()
+    }
+
+    fn container_name(&self) -> Option<&String> {
+        let given = self.container.as_ref().or(self.container_word.as_ref());
+        given.filter(|name| !name.is_empty())
+    }
+
+    /// Adds to a route the parameters that select lines, which every kind of log has.
+    fn with_line_query(&self, route: &str, tail: Option<i64>) -> String {
+        let mut path = with_query(route, &[("stream", self.stream.as_str())]);
+        if let Some(lines) = tail {
+            path = with_query(&path, &[("tailLines", &lines.to_string())]);
+        }
+        if let Some(since) = self.since {
+            let seconds = since.ms().div_ceil(1_000).to_string();
+            path = with_query(&path, &[("sinceSeconds", &seconds)]);
+        }
+        if let Some(time) = &self.since_time {
+            path = with_query(&path, &[("sinceTime", time)]);
+        }
+        if self.timestamps {
+            path = with_query(&path, &[("timestamps", "true")]);
+        }
+        path
+    }
+}
+
 fn parse_since(text: &str) -> Result<Span, String> {
     if text.contains(':') {
         let examples = "write for example 8h, or --since-time 2027-01-05T08:00:00Z";
@@ -125,10 +167,20 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster_for_reading().await?;
     let logs = match &args.task {
         Some(task) => match JobRuns::find(&cluster, &task.task).await? {
+            Some(runs) if runs.is_array => {
+                return Box::pin(array::print(&cluster, &args, task, &runs)).await;
+            }
             Some(runs) if args.follow && !runs.means_one_pod && !runs.had_ended => {
                 return Box::pin(follow_job::follow(&cluster, &args, &runs)).await;
             }
-            runs => sources::named(&cluster, &args, task, runs).await?,
+            Some(runs) => Box::pin(sources::of_job(&cluster, &args, task, &runs)).await?,
+            None => match Box::pin(history::displaced::find(&cluster, &task.task)).await? {
+                Some(found) if found.runs.is_array() => {
+                    return Box::pin(array::print_displaced(&cluster, &args, task, found)).await;
+                }
+                Some(found) => displaced::logs(&args, task, found)?,
+                None => Box::pin(sources::of_chosen(&cluster, &args, task)).await?,
+            },
         },
         None => sources::selected(&cluster, &args).await?,
     };
@@ -195,6 +247,9 @@ async fn print(
     log: &ContainerLog,
     write: impl Fn(&[u8]) -> CliResult,
 ) -> CliResult {
+    if let Some(origin) = &log.displaced {
+        return Box::pin(displaced::print(cluster, args, log, origin, write)).await;
+    }
     let name = &log.task;
     let paths = TaskPaths::new(cluster, name)?;
     let mut attempt = args.attempt;
@@ -206,11 +261,8 @@ async fn print(
             .and_then(|task| task.status)
             .map(|status| status.attempt);
     }
-    let tail = args
-        .tail
-        .or(args.selector.as_ref().map(|_| SELECTOR_TAIL_LINES));
-    let tail = tail.filter(|lines| *lines >= 0 && !log.is_new);
-    let is_whole_log = tail.is_none() && args.since.is_none() && args.since_time.is_none();
+    let tail = args.tail_lines(log.is_new);
+    let is_whole_log = args.is_whole_log(tail);
     let log_paths = TaskPaths::new(cluster, name)?.with(&log_path(args, log, tail, attempt));
     let open = || log_paths.send(|path| cluster.open(CliRequest::get(path).accept("*/*")));
     let label = format!("task/{name}");
@@ -257,28 +309,12 @@ fn stream_error(cluster: &ClusterConnection, name: &str, error: LogStreamError) 
 
 /// Returns the subresource with its query.
 fn log_path(args: &Args, log: &ContainerLog, tail: Option<i64>, attempt: Option<u32>) -> String {
-    let mut path = with_query(
-        "/log",
-        &[("stream", args.stream.as_str()), ("framed", "true")],
-    );
+    let mut path = args.with_line_query("/log?framed=true", tail);
     if args.follow {
         path = with_query(&path, &[("follow", "true")]);
     }
-    if let Some(lines) = tail {
-        path = with_query(&path, &[("tailLines", &lines.to_string())]);
-    }
-    if let Some(since) = args.since {
-        let seconds = since.ms().div_ceil(1_000).to_string();
-        path = with_query(&path, &[("sinceSeconds", &seconds)]);
-    }
-    if let Some(time) = &args.since_time {
-        path = with_query(&path, &[("sinceTime", time)]);
-    }
     if args.previous {
         path = with_query(&path, &[("previous", "true")]);
-    }
-    if args.timestamps {
-        path = with_query(&path, &[("timestamps", "true")]);
     }
     if let Some(name) = &log.container {
         path = with_query(&path, &[("container", name)]);

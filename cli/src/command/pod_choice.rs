@@ -52,6 +52,11 @@ impl TaskArg {
         }
     }
 
+    /// Returns until when to wait for a first run, from now on.
+    pub(super) fn deadline(&self) -> Instant {
+        self.pod_running_timeout.deadline()
+    }
+
     /// Resolves the argument. `problem` completes the error for a kind that has no Pods.
     pub(super) async fn choose(
         &self,
@@ -83,7 +88,7 @@ impl TaskArg {
         }
         let path = target.path();
         let reader = Diagnosis::new(cluster.client(), &cluster.namespace);
-        let deadline = self.pod_running_timeout.deadline();
+        let deadline = self.deadline();
         loop {
             let object = cluster.fetch(CliRequest::get(&path)).await?;
             let workload = WorkloadView::read(&object);

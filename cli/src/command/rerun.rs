@@ -9,7 +9,7 @@ use manifests::dependency::{WorkKind, WorkRef};
 use manifests::duration::Span;
 use manifests::kinds::submission::SealedVariables;
 use manifests::kinds::{Task, TaskGroup};
-use manifests::workload::RERUN_ANNOTATION;
+use manifests::workload::{RERUN_ANNOTATION, is_array};
 use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
@@ -53,6 +53,9 @@ async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) 
         return Err(CliError::usage(format!("{name}: single indexes cannot be rerun")).hint(hint));
     }
     let (work, object) = work::find(cluster, name).await?;
+    if work.kind == WorkKind::Task {
+        work::refuse_pilot(&decode(&object)?, "rerun")?;
+    }
     let indexes = failed_indexes(&object);
     // The failed indexes of a Job need not wait for the others.
     if indexes.is_none() {
@@ -69,7 +72,8 @@ async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) 
     };
     let mut patch = patch.map_err(|problem| CliError::new(problem).at(&work.to_string()))?;
     patch["metadata"]["uid"] = json!(ObjectIdentity::of(&object).uid);
-    if work.kind == WorkKind::Job && changes.has_any() {
+    // The server checks the template of an array itself.
+    if work.kind == WorkKind::Job && changes.has_any() && !is_array(&decode(&object)?) {
         check_template(cluster, &patch["spec"]["template"]).await?;
     }
     let path = with_query(

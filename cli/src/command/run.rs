@@ -4,6 +4,10 @@ mod array;
 
 mod array_job;
 
+mod array_progress;
+
+mod array_wait;
+
 mod attached;
 
 mod colleague;
@@ -266,7 +270,7 @@ async fn run_array(
     if args.rm {
         return Err(request
             .unsupported("--rm")
-            .hint("it is deleted a week after its end"));
+            .hint("after its end, `stoa delete job/NAME` deletes it"));
     }
     references::escape_all(&mut task);
     let job = array::manifest(&task, request, connect).await?;
@@ -277,12 +281,11 @@ async fn run_array(
         return args.print_manifest(&job, "job.batch");
     }
     let cluster = connect.cluster().await?;
-    check_template(&cluster, &job["spec"]["template"]).await?;
-    let (created, stored) = create(&cluster, WorkKind::Job, &job).await?;
+    let (created, stored) = Box::pin(array::submit(&cluster, job)).await?;
     if request.has_peers && !args.shape.has_account() {
         Box::pin(create_peer_service(&cluster, &created, &stored)).await?;
     }
-    args.note_directory(&cluster, "TASK");
+    args.note_directory(&cluster, &format!("{}_INDEX", created.name));
     if request.has_peers && !args.detach {
         let namespace = cluster.namespace_flag(&cluster.namespace);
         output::note(&format!(
@@ -293,7 +296,7 @@ async fn run_array(
     if args.detach {
         output::line(&created.to_string())
     } else {
-        array::follow(&cluster, &created).await
+        Box::pin(array_wait::follow(&cluster, &created, request.has_peers)).await
     }
 }
 
@@ -302,11 +305,21 @@ async fn create(
     kind: WorkKind,
     object: &Value,
 ) -> CliResult<(WorkRef, Value)> {
+    let created = try_create(cluster, kind, object).await;
+    created.map_err(|error| cluster.to_cli_error(error))
+}
+
+async fn try_create(
+    cluster: &ClusterConnection,
+    kind: WorkKind,
+    object: &Value,
+) -> Result<(WorkRef, Value), ApiRequestError> {
     let params = [("fieldManager", "stoa-run"), ("fieldValidation", "Strict")];
     let path = with_query(&work::collection_path(cluster, kind), &params);
-    let created = cluster.write(CliRequest::post(path, object)).await?;
-    let name = ObjectIdentity::of(&created).name.to_owned();
-    Ok((WorkRef { kind, name }, created))
+    let response = cluster.send(CliRequest::post(path, object)).await?;
+    output::warn(&response.warnings);
+    let name = ObjectIdentity::of(&response.value).name.to_owned();
+    Ok((WorkRef { kind, name }, response.value))
 }
 
 /// Without their Service, the members would wait for each other until their time limit.

@@ -94,6 +94,30 @@ pub(super) fn index_of(task: &Task) -> Option<i32> {
     (0..i32::MAX).contains(&index).then_some(index)
 }
 
+/// Returns the indexes that a Job has recorded as succeeded.
+pub(super) fn succeeded_indexes(job: &Job) -> IndexSet {
+    let status = job.status.as_ref();
+    let text = status.and_then(|status| status.completed_indexes.as_deref());
+    IndexSet::parse(text, i32::MAX)
+}
+
+/// Returns the indexes that a Job has recorded as failed.
+pub(super) fn failed_indexes(job: &Job) -> IndexSet {
+    let status = job.status.as_ref();
+    let text = status.and_then(|status| status.failed_indexes.as_deref());
+    IndexSet::parse(text, i32::MAX)
+}
+
+/// Fails if the task is a pilot, for a command that applies to its array instead.
+pub(super) fn refuse_pilot(task: &Task, command: &str) -> CliResult {
+    let Some(pilot) = &task.spec.pilot else {
+        return Ok(());
+    };
+    let job = &pilot.job;
+    let error = CliError::new(format!("task/{} is a pilot of job/{job}", task.name_any()));
+    Err(error.hint(format!("name its array: `stoa {command} job/{job}`")))
+}
+
 /// Lists tasks by label, without the commands of their containers.
 pub(super) async fn list_tasks(
     cluster: &ClusterConnection,
@@ -103,7 +127,7 @@ pub(super) async fn list_tasks(
     let path = with_query(&tasks, &[("labelSelector", selector)]);
     let mut all = Vec::new();
     let keep = |mut task: Task| {
-        // Each task of an array has a copy of the script.
+        // Each task of a Job has a copy of the command, which may be a long script.
         task.spec.containers.shrink_to_fit();
         for container in &mut task.spec.containers {
             container.command = None;

@@ -29,11 +29,16 @@ impl Grid {
                 .into_iter()
                 .map(|cell| escape_line(&cell).into_owned()),
         );
+        self.widen(&cells);
+        self.rows.push(cells);
+    }
+
+    /// Makes the columns wide enough for a row that is added later.
+    pub(crate) fn widen(&mut self, cells: &[String]) {
         self.widths.resize(self.widths.len().max(cells.len()), 0);
-        for (width, cell) in self.widths.iter_mut().zip(&cells) {
+        for (width, cell) in self.widths.iter_mut().zip(cells) {
             *width = (*width).max(cell.chars().count());
         }
-        self.rows.push(cells);
     }
 
     /// Returns the rows added since the last call, aligned and without trailing spaces.

@@ -1,4 +1,4 @@
-//! Tests Slurm scripts on a cluster: their context, Slurm's commands, reruns, and arrays that could never start.
+//! Tests Slurm scripts on a cluster: their context, Slurm's commands, reruns, and arrays.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,6 +31,7 @@ fn scripts_get_slurms_context_or_do_not_start() {
     check_unsupported_calls(dir);
     check_requeue(dir);
     check_forbidden_array(dir);
+    check_array_results(dir);
     assert!(expect(dir, "run plain -d -- true", 0).contains("stoa cp plain:."));
     assert_eq!(expect(dir, "run -d -w / -- true", 0), "");
     assert_eq!(up.interrupt(), Some(0));
@@ -193,4 +194,47 @@ fn check_forbidden_array(dir: &Path) {
         refused.err
     );
     expect(dir, "run -n small -d --array 1 --mem 1Gi -- true", 0);
+}
+
+fn check_array_results(dir: &Path) {
+    let script =
+        "echo $SLURM_ARRAY_TASK_ID | tee $STOA_SANDBOX/result; [ $SLURM_ARRAY_TASK_ID -gt 22 ]";
+    let ended = submit(dir, "sweep --array 1-101%2", script);
+    assert_eq!(ended.code, Some(1), "{}", ended.err);
+    let lines = Vec::from_iter(ended.out.lines());
+    assert!(
+        lines[0].starts_with("job/sweep: 79 of 101 succeeded, 22 failed"),
+        "{}",
+        ended.out
+    );
+    assert!(lines[2].starts_with("sweep_1 "), "{}", ended.out);
+    assert_eq!(lines[22..], ["and 2 more; see `stoa runs sweep`"]);
+    assert!(!ended.err.contains('\r'), "no progress without a terminal");
+
+    for (line, expected) in [
+        ("logs sweep_7", "7\n"),
+        ("logs sweep_7 --attempt 0 --prefix", "[sweep_7] 7\n"),
+        ("logs -f sweep_1,100", "[sweep_1] 1\n[sweep_100] 100\n"),
+        (
+            "runs sweep_22-23 -o jsonpath={.items[*].state}",
+            "Failed Finished",
+        ),
+    ] {
+        assert_eq!(run(dir, line).out, expected, "{line}");
+    }
+    assert_eq!(run(dir, "logs job/sweep").out.lines().count(), 1);
+    assert_eq!(run(dir, "runs sweep --no-headers").out.lines().count(), 101);
+    let all = run(dir, "runs").out;
+    assert!(
+        all.contains("79 indexes") && !all.contains("sweep_"),
+        "{all}"
+    );
+
+    expect(dir, "cp sweep_7:result seventh", 0);
+    assert_eq!(fs::read_to_string(dir.join("seventh")).unwrap(), "7\n");
+    expect(dir, "cp seventh sweep_7:result", 1);
+    expect(dir, "cp sweep_7-8:result several", 2);
+    expect(dir, "logs sweep_7 --previous", 1);
+    expect(dir, "logs sweep_102", 3);
+    assert!(expect(dir, "exec sweep_7 -- true", 1).contains("not running"));
 }

@@ -295,7 +295,7 @@ impl Explainer {
         let now = view.now;
         let wait = self.tasks.get_mut(key)?;
         wait.at = None;
-        // An array of short Pods always has some that wait for a moment. To explain them would add
+        // A Job of short Pods always has some that wait for a moment. To explain them would add
         // three writes to each, and make bindings conflict. So we wait while their queue advances.
         let bound_at = self.last_bindings.get(&task.framework);
         let is_advancing = bound_at.is_some_and(|at| *at > wait.since);

@@ -5,10 +5,8 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::condition::Condition;
 use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, group_result};
-use manifests::kinds::PodGang;
 use manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
-use manifests::workload::is_array;
 
 use super::{Cacheable, CachedGroup, CachedMeta, HasMeta, ObjectKey, from};
 use crate::time::UnixMillis;
@@ -145,8 +143,6 @@ pub struct CachedJob {
     /// Whether it has succeeded, once it has ended.
     pub(crate) has_succeeded: Option<bool>,
     pub(crate) dependant: Option<Box<Dependant>>,
-    /// Whether its waiting Pods give way to other work under a full quota.
-    pub(crate) yields_quota: bool,
 }
 
 impl HasMeta for CachedJob {
@@ -175,10 +171,7 @@ impl Cacheable for CachedJob {
         let is_ahead = !has_started && has_succeeded.is_none();
         let next_run = is_ahead.then(|| NextRunCause::of_spec(&job.metadata));
         let dependencies = dependency::of_job(job.metadata.annotations.as_ref());
-        let annotations = job.metadata.annotations.as_ref();
-        let gang = annotations.and_then(|all| all.get(PodGang::JOB_ANNOTATION));
         Self {
-            yields_quota: is_array(&job) && gang.is_none_or(|value| value != "true"),
             key: from::key(&job.metadata),
             meta: from::meta(&job.metadata),
             has_succeeded,

@@ -73,7 +73,7 @@ pub struct CachedTask {
     /// Labels, matched by disruption budgets and inter-task affinity.
     pub labels: Arc<BTreeMap<String, String>>,
     /// Whether the task restarts when its run is stopped for a reason other than its own failure,
-    /// such as an eviction.
+    /// such as an eviction. For a pilot: whether its indexes then run again.
     pub restarts: bool,
     /// Whether the status records the spec digest and charged resources of the current or last run.
     pub has_process_status: bool,
@@ -137,6 +137,8 @@ pub struct CachedTask {
     pub waiting_launch: Option<Box<WaitingLaunch>>,
     /// The Task of its Mesos executor. For an executor, its own name.
     pub executor: Option<ObjectName>,
+    /// Whether it is a pilot of an array. Its time limit and its expected duration are then those of one index.
+    pub is_pilot: bool,
     /// Set only for the task of a Pod.
     pub pod: Option<Box<CachedPodSettings>>,
 }
@@ -200,8 +202,6 @@ pub struct CachedPodSettings {
     pub gated: bool,
     /// Whether another scheduler has chosen its node.
     pub is_scheduled_by_other: bool,
-    /// Whether it runs an index of an array, which runs again after an eviction.
-    pub is_array: bool,
     /// Its rank, if it is to learn the hosts of its gang.
     pub rank: Option<u32>,
     /// The workload that replaces the Pod when it is deleted, as `Kind/name`.
@@ -370,10 +370,12 @@ impl CachedTask {
         Some(self.key.sibling(self.pod.as_ref()?.replaced_by.as_ref()?))
     }
 
-    /// Like [`Self::workload`], and also for the Pod of a Job.
+    /// Like [`Self::workload`], and also for the Pod or the pilot of a Job.
     #[must_use]
     pub(crate) fn controller(&self) -> Option<ObjectKey> {
-        self.pod.as_ref()?;
+        if self.pod.is_none() && !self.is_pilot {
+            return None;
+        }
         let job = || self.labels.get(JOB_UID_LABEL);
         self.workload()
             .or_else(|| Some(self.key.sibling(&format!("Job/{}", job()?))))

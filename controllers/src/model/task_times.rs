@@ -12,6 +12,9 @@ const STOP_LATENCY: Span = Span::from_secs(1);
 /// How far an agent's clock may be behind the leader's when it reports a start.
 const CLOCK_SKEW: Span = Span::from_mins(1);
 
+/// How long after its own start a pilot may still start an index.
+const PILOT_STARTS_WITHIN: Span = Span::from_secs(35);
+
 /// How long before a reservation starts its resources are no longer offered.
 pub(crate) const OFFER_LEAD: Span = Span::from_secs(30);
 
@@ -55,6 +58,16 @@ impl CachedTask {
             .is_some_and(|dependant| dependant.is_blocked)
     }
 
+    /// Returns how long the task runs if its command takes this long. A pilot runs several commands.
+    #[must_use]
+    pub(crate) fn whole_run(&self, command: Span) -> Span {
+        if self.is_pilot {
+            command.saturating_add(PILOT_STARTS_WITHIN)
+        } else {
+            command
+        }
+    }
+
     /// Returns how long the task is expected to hold its resources, if that is known.
     #[must_use]
     pub(crate) fn run_duration(&self) -> Option<Span> {
@@ -67,16 +80,17 @@ impl CachedTask {
         if self.is_service {
             return None;
         }
-        let ends = self
-            .expected_duration
-            .into_iter()
-            .chain(self.limit_in(pool));
-        ends.min()
+        let expected = self.expected_duration.map(|span| self.whole_run(span));
+        expected.into_iter().chain(self.limit_in(pool)).min()
     }
 
-    /// Returns the time limit that the pending task would get in such a pool.
+    /// Returns how long the pending task could run in such a pool.
     #[must_use]
     pub(crate) fn limit_in(&self, pool: RunTime) -> Option<Span> {
+        Some(self.whole_run(self.command_limit_in(pool)?))
+    }
+
+    fn command_limit_in(&self, pool: RunTime) -> Option<Span> {
         let pool = pool.for_job(self.pod.as_ref().and_then(|pod| pod.job_deadline));
         let Some(imposed) = pool.imposed(self.max_run_time, self.is_service) else {
             return self.max_run_time;
@@ -142,7 +156,8 @@ impl CachedTask {
     /// Returns when the agent stops the running task for its time limit.
     #[must_use]
     pub(crate) fn deadline(&self) -> Option<UnixMillis> {
-        Some(self.started_at.saturating_add(self.max_run_time?))
+        let limit = self.whole_run(self.max_run_time?);
+        Some(self.started_at.saturating_add(limit))
     }
 
     /// Whether the task may be preempted for any task that is not revocable.
@@ -169,7 +184,9 @@ impl CachedTask {
     /// Whether the task is a job that runs again if it is evicted.
     #[must_use]
     pub(crate) fn is_requeued_job(&self) -> bool {
-        !self.is_service && self.pod.as_ref().map_or(self.restarts, |pod| pod.is_array)
+        // The members of a job with `--nodes` have ranks.
+        let pod = self.pod.as_ref();
+        !self.is_service && pod.map_or(self.restarts, |pod| pod.rank.is_some())
     }
 
     /// Returns how long the task must be able to run before a reservation may evict it, or `None` if it

@@ -1,12 +1,8 @@
 //! What the ResourceQuotas of a namespace leave for tasks that are not charged to them yet. Admission
 //! enforces them. The allocator only avoids the offers, bindings and evictions that it would make useless.
 
-use std::collections::BTreeMap;
-
 use foldhash::HashMap;
-use manifests::lifecycle::TaskState;
 use manifests::resources::{CPUS, MEM, Milli, Resources};
-use manifests::workload::JOB_NAME_LABEL;
 
 use super::{ObjectCache, ObjectDelta};
 use crate::model::{
@@ -35,8 +31,6 @@ pub(crate) struct ExceededQuota<'a> {
 pub(super) struct QuotaUsageIndex {
     /// By namespace, the Tasks by whether they can give way to a new one.
     kept: HashMap<ObjectName, KeptTasks>,
-    /// By Job, its pending Pods.
-    waiting_pods: BTreeMap<ObjectKey, QuotaUsage>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -184,7 +178,7 @@ impl ObjectCache {
         })
     }
 
-    /// Returns what admission would still allow. Ended tasks and the waiting Pods of arrays give way.
+    /// Returns what admission would still allow. Ended tasks give way.
     fn quota_left(&self, quota: &CachedQuota, entry: &QuotaEntry, ahead: &QuotaUsage) -> Milli {
         if entry.measure == TaskMeasure::StoredBytes {
             // The usage includes ended work, whose size is not cached, so admission's verdict counts.
@@ -205,18 +199,6 @@ impl ObjectCache {
             used = units(kept.live).max(all.saturating_sub(entry.hard));
         }
 
-        let jobs = index.waiting_pods.range(ObjectKey::new(namespace, "")..);
-        for (job, pods) in jobs.take_while(|(job, _)| *job.namespace == *namespace) {
-            if !self.jobs.get(job).is_some_and(|job| job.yields_quota) {
-                continue;
-            }
-            // The limits of Pods are not cached, so admission decides.
-            used = if matches!(entry.measure, TaskMeasure::Limits(_)) {
-                Milli::ZERO
-            } else {
-                used.saturating_sub(pods.amount(entry))
-            };
-        }
         (entry.hard.saturating_sub(used)).saturating_sub(ahead.amount(entry))
     }
 }
@@ -236,21 +218,6 @@ impl QuotaUsageIndex {
                 self.kept.remove(namespace);
             }
         }
-
-        if let Some(job) = old.and_then(job_of_waiting_pod)
-            && let Some(pods) = self.waiting_pods.get_mut(&job)
-        {
-            pods.subtract(&QuotaUsage::of(old));
-            if pods.tasks == 0 {
-                self.waiting_pods.remove(&job);
-            }
-        }
-        if let Some(job) = new.and_then(job_of_waiting_pod) {
-            self.waiting_pods
-                .entry(job)
-                .or_default()
-                .add(&QuotaUsage::of(new));
-        }
     }
 }
 
@@ -264,13 +231,6 @@ impl KeptTasks {
             ),
         }
     }
-}
-
-fn job_of_waiting_pod(task: &CachedTask) -> Option<ObjectKey> {
-    if task.pod.is_none() || task.state != TaskState::Pending || task.killed {
-        return None;
-    }
-    Some(task.key.sibling(task.labels.get(JOB_NAME_LABEL)?))
 }
 
 fn units(count: usize) -> Milli {

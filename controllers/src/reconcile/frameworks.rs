@@ -8,7 +8,7 @@
 //! | that Lease expired, or its holder failed, or stopped and has no successor | mark the scheduler as lost, revive offers, and withdraw its choices |
 //! | lost or released, but a scheduler without a Lease acts | delete the Lease, which ends the loss |
 //! | disconnected for too long, or lost with `failoverTeardown` unless it was stopped | terminate it |
-//! | terminated | kill its tasks; keep it as history until newer ones displace it |
+//! | terminated | kill its tasks; keep it as history until newer ones displace it, and then its tasks as rows |
 //!
 //! Deleting a framework deletes its tasks through their owner references; see `garbage.rs`.
 
@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::bundle::TransactionOperation;
 use manifests::duration::Span;
 use manifests::kinds::OfferPhase;
+use manifests::wire::KEEP_ROWS;
 use serde_json::json;
 
 use failover::{ConnectionObservation, ENDED, FailoverAction, decide};
@@ -140,14 +141,18 @@ impl Reconciler for FrameworkReconciler {
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now: UnixMillis) {
-        // An object that is already deleted needs no retry.
+        let is_task = about.resource_type.kind == "Task";
+        // An object that is already deleted needs no retry. But a displaced framework's write also names
+        // its tasks, and one of those may be what is missing.
+        let names_others = !is_task && self.displaced.contains(&about.key);
         let succeeded = outcome
             .as_ref()
             .err()
-            .is_none_or(|rejection| rejection.code == 404);
-        let work_queue = match about.resource_type.kind.as_str() {
-            "Task" => &mut self.tasks,
-            _framework => &mut self.frameworks,
+            .is_none_or(|rejection| rejection.code == 404 && !names_others);
+        let work_queue = if is_task {
+            &mut self.tasks
+        } else {
+            &mut self.frameworks
         };
         work_queue.write_completed(&about.key, succeeded, now);
     }
@@ -317,7 +322,8 @@ impl FrameworkReconciler {
         let framework = cache.frameworks.get(key).filter(|f| !f.meta.deleting)?;
         if self.displaced.contains(key) {
             let object = object_ref(&**framework);
-            let operations = vec![txn::delete("frameworks", key, &framework.meta.uid, None)];
+            let mut operations = self.replace_tasks_by_rows(cache, key);
+            operations.push(txn::delete("frameworks", key, &framework.meta.uid, None));
             return Some(ReconcileWrite { object, operations });
         }
         let decision = decide(
@@ -341,6 +347,25 @@ impl FrameworkReconciler {
         };
         self.timers.set(key, at);
         failover::action_write(cache, framework, decision, now)
+    }
+
+    /// Returns the deletions of the terminated tasks that are within the framework's own limit.
+    fn replace_tasks_by_rows(
+        &self,
+        cache: &ObjectCache,
+        framework: &ObjectKey,
+    ) -> Vec<TransactionOperation> {
+        let mut operations = Vec::new();
+        for task in self
+            .history
+            .kept(framework)
+            .filter_map(|key| cache.tasks.get(key))
+        {
+            let mut delete = txn::delete("tasks", &task.key, &task.meta.uid, None);
+            delete.body[KEEP_ROWS] = true.into();
+            operations.extend([remove_agent_finalizer(task), delete]);
+        }
+        operations
     }
 
     /// Returns the operations that kill, trim or delete a task of a terminated framework, or that
@@ -374,8 +399,8 @@ impl FrameworkReconciler {
             let status = json!({ "choice": null });
             return Some(ReconcileWrite::status_if_unchanged(task, &status).operations);
         }
-        // Its workload would only create the next Pod, again and again.
-        if task.pod.is_some() && task.is_pending() {
+        // Its workload would only create the next Pod or pilot, again and again.
+        if (task.pod.is_some() || task.is_pilot) && task.is_pending() {
             return None;
         }
         let runs = framework_has_ended(cache, task) && !task.killed && !task.state.is_terminal();

@@ -163,7 +163,9 @@ impl<'a> RunExtension<'a> {
     }
 
     fn deadline(&self, limit: Span) -> UnixMillis {
-        self.task.started_at.saturating_add(limit)
+        self.task
+            .started_at
+            .saturating_add(self.task.whole_run(limit))
     }
 
     /// Returns the new limit of the run, which the ledger then assumes.

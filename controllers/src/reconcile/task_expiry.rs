@@ -184,6 +184,10 @@ fn expiry(cache: &ObjectCache, task: &CachedTask) -> Option<UnixMillis> {
     if task.final_state().is_none() || task.meta.deleting || task.pod.is_some() {
         return None;
     }
+    // A pilot's controller deletes it once its rows are recorded.
+    if task.is_pilot {
+        return None;
+    }
     let default = || cache.frameworks.get(&task.framework)?.task_ttl;
     let ttl = task.ttl.or_else(default)?;
     Some(task.ended_at.saturating_add(ttl.max(TTL_MIN)))

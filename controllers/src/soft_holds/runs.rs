@@ -54,7 +54,7 @@ impl StartEstimate {
         }
         let estimate = task
             .expected_duration
-            .map(|duration| task.started_at.saturating_add(duration));
+            .map(|duration| task.started_at.saturating_add(task.whole_run(duration)));
         let estimate = estimate.filter(|end| now < end.saturating_add(LATE_END));
         let ends = [task.deadline(), task.overrun_at(), estimate];
         Self::new(task, task.started_at, ends.into_iter().flatten().min(), now)

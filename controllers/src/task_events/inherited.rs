@@ -211,8 +211,8 @@ impl RunStep {
             state,
             ..task.clone()
         };
-        match self {
-            Self::Preempted => preemption_event(task),
+        let record = match self {
+            Self::Preempted => return preemption_event(task),
             Self::Scheduled if task.pod.is_some() => scheduled_pod_event(task),
             // The agent reports the rest of a Pod's life.
             Self::Retried | Self::Started | Self::PresentState if task.pod.is_some() => None,
@@ -223,7 +223,8 @@ impl RunStep {
             Self::Scheduled => transition_event(TaskState::Pending, &in_state(TaskState::Staging)),
             Self::Started => Some(started_event(task)),
             Self::PresentState => transition_event(TaskState::Running, task),
-        }
+        };
+        record.filter(|record| super::is_notable(task, record))
     }
 }
 

@@ -10,7 +10,8 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
-    Endpoints, Namespace, Node, PersistentVolumeClaim, ReplicationController, Service,
+    Endpoints, Namespace, Node, PersistentVolumeClaim, ReplicationController, ResourceQuota,
+    Service,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
@@ -21,6 +22,7 @@ use manifests::codec;
 use manifests::kinds::ingress_parameters::IngressParameters;
 use manifests::kinds::peer_set::PeerSet;
 use manifests::kinds::recovery::RecoveryState;
+use manifests::kinds::run_history::RunHistory;
 use manifests::kinds::{Agent, AgentGroup, Framework, ResourcePool};
 use serde::de::DeserializeOwned;
 
@@ -159,6 +161,23 @@ watched_kinds! {
     network_policies: NetworkPolicy = "networkpolicies",
     peer_sets: PeerSet = "peersets",
     recovery_states: RecoveryState = "recoverystates",
+    run_histories: RunHistory = "runhistories",
+    quotas: ResourceQuota = "resourcequotas",
+}
+
+impl WorkloadCache {
+    /// Returns the pool of a framework, and then its ancestors.
+    pub(crate) fn pools_of(
+        &self,
+        framework: &NamespacedName,
+    ) -> impl Iterator<Item = &ResourcePool> {
+        let own = self
+            .frameworks
+            .get(framework)
+            .map(|framework| &*framework.spec.pool);
+        std::iter::successors(own, |pool| Some(pool.rsplit_once('.')?.0))
+            .filter_map(|pool| self.pools.get(&NamespacedName::new("", pool)))
+    }
 }
 
 /// An object of one of [`WATCHED_KINDS`].
@@ -173,7 +192,7 @@ impl CachedObject {
         } else if let TypedObject::EndpointTask(task) = &mut object
             && let Some(task) = Arc::get_mut(task)
         {
-            task.check_outdated(json);
+            task.decode_details(json);
         }
         Self(object)
     }

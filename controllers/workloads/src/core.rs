@@ -9,6 +9,7 @@ use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionGuard};
 use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryStatus};
+use manifests::workload::is_array;
 
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
@@ -42,6 +43,9 @@ fn pod_owners() -> Vec<Box<dyn WorkloadController>> {
         // Workloads that run to completion, and autoscaling.
         Box::<crate::job::JobController>::default(),
         Box::new(crate::job::UntrackedPodController),
+        Box::<crate::array::ArrayController>::default(),
+        Box::new(crate::array::OrphanedPilotController),
+        Box::new(crate::array::PilotTimeLimitController),
         Box::new(crate::cron_job::CronJobController),
     ]
 }
@@ -79,7 +83,8 @@ pub struct WorkloadCore {
     revisions: BTreeMap<&'static str, u64>,
     /// The resources whose list is incomplete. Nothing is reconciled meanwhile.
     listing: BTreeSet<&'static str>,
-    needs_tasks: bool,
+    /// Those of [`Self::WATCHED_ON_DEMAND`] that nothing has needed yet.
+    unneeded: BTreeSet<&'static str>,
     queue: SyncQueue,
     /// The keys that wait for the end of a hold.
     held: BTreeSet<SyncKey>,
@@ -109,6 +114,9 @@ pub struct WorkloadStep {
 }
 
 impl WorkloadCore {
+    /// The resources that are watched only once [`Self::needs`] says so.
+    pub const WATCHED_ON_DEMAND: [&str; 3] = ["tasks", "runhistories", "resourcequotas"];
+
     /// Starts with an empty cache. `seed` decides the generated names.
     #[must_use]
     pub fn new(epoch: u64, seed: u64) -> Self {
@@ -124,7 +132,7 @@ impl WorkloadCore {
             has_seen_restore: false,
             revisions: BTreeMap::new(),
             listing: WATCHED_KINDS.iter().map(|kind| kind.plural).collect(),
-            needs_tasks: false,
+            unneeded: Self::WATCHED_ON_DEMAND.into(),
             queue: SyncQueue::new(lanes),
             held: BTreeSet::new(),
             freshness: RecoveryFreshness::default(),
@@ -133,7 +141,7 @@ impl WorkloadCore {
             last_id: 0,
             random: Cell::new(seed),
         };
-        core.listing.remove("tasks");
+        core.listing = &core.listing - &core.unneeded;
         core
     }
 
@@ -144,9 +152,16 @@ impl WorkloadCore {
 
     /// Whether the edge must watch this resource. Tasks change often, and matter only once something
     /// selects them by their labels, a Mesos framework gives them names in DNS, or a Job needs its Pods' pool.
+    /// An array needs them too, and it alone needs histories and quotas.
     #[must_use]
     pub fn needs(&self, plural: &str) -> bool {
-        plural != "tasks" || self.needs_tasks
+        !self.unneeded.contains(plural)
+    }
+
+    fn require(&mut self, plural: &'static str) {
+        if self.unneeded.remove(plural) && !self.revisions.contains_key(plural) {
+            self.listing.insert(plural);
+        }
     }
 
     /// Takes an update from the list-watch of one of [`WATCHED_KINDS`].
@@ -172,11 +187,12 @@ impl WorkloadCore {
         for change in self.cache.apply(plural, update) {
             let is_of_mesos = matches!(&change, ObjectChange::Framework(own) if own.latest().spec.mesos.is_some());
             let ignores_disruptions = matches!(&change, ObjectChange::ResourcePool(own) if own.latest().spec.ignore_disruptions);
-            if (is_of_mesos || ignores_disruptions || selects_tasks(&change))
-                && !std::mem::replace(&mut self.needs_tasks, true)
-            {
-                let is_listed = self.revisions.contains_key("tasks");
-                self.listing.extend((!is_listed).then_some("tasks"));
+            if is_of_mesos || ignores_disruptions || selects_tasks(&change) {
+                self.require("tasks");
+            } else if matches!(&change, ObjectChange::Job(job) if is_array(job.latest())) {
+                for needed in Self::WATCHED_ON_DEMAND {
+                    self.require(needed);
+                }
             }
             if let ObjectChange::RecoveryState(state) = &change
                 && state.differs(|state| state.status.as_ref().map(|it| (it.epoch, &it.outages)))

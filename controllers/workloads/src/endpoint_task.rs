@@ -1,10 +1,14 @@
-//! `EndpointTask`: the part of a Task that decides whether, and where, it is an endpoint.
+//! `EndpointTask`: the part of a Task that decides whether, and where, it is an endpoint, and what an
+//! array needs of its pilots and of the Tasks that wait.
 
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use manifests::codec;
-use manifests::kinds::{API_VERSION, GROUP, Task};
+use manifests::duration::Span;
+use manifests::explain::Cause;
+use manifests::kinds::run_table::RunSource;
+use manifests::kinds::{API_VERSION, GROUP, PilotSpec, Task, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use manifests::resources::Ranges;
 use serde::Deserialize;
@@ -21,6 +25,17 @@ pub(crate) struct EndpointTask {
     pub spec: EndpointTaskSpec,
     #[serde(default)]
     pub status: EndpointTaskStatus,
+    #[serde(skip)]
+    pub pilot: Option<Box<CachedPilot>>,
+}
+
+/// What the cache keeps of a Task only if it is a pilot.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedPilot {
+    pub spec: PilotSpec,
+    pub status: TaskStatus,
+    pub source: RunSource,
+    pub time_limit: Option<Span>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -33,6 +48,8 @@ pub(crate) struct EndpointTaskSpec {
     pub killed: bool,
     /// Set if the Task runs the Pod of the same name.
     pub pod: Option<IgnoredAny>,
+    pilot: Option<IgnoredAny>,
+    after: Option<IgnoredAny>,
     pub ports: Vec<ContainerPort>,
     mesos: Option<MesosTaskOrigin>,
 }
@@ -58,20 +75,53 @@ struct MesosDiscovery {
 }
 
 impl EndpointTask {
-    /// Sets `status.is_outdated`. That takes the whole Task, so it is done only for one that may be
-    /// an endpoint.
-    pub(crate) fn check_outdated(&mut self, json: &str) {
-        let is_candidate = self.metadata.labels.is_some() && self.spec.pod.is_none();
-        if is_candidate
-            && self.status.state == TaskState::Running
-            && let Ok(Task {
-                spec,
-                status: Some(status),
-                ..
-            }) = codec::from_str(json)
-        {
-            self.status.is_outdated = lifecycle::is_outdated(&spec, &status);
+    /// Sets `status.is_outdated` and `pilot`. That takes the whole Task, so it is done only for a pilot,
+    /// and for a Task that may be an endpoint.
+    pub(crate) fn decode_details(&mut self, json: &str) {
+        let is_running = self.status.state == TaskState::Running;
+        let is_candidate = is_running && self.metadata.labels.is_some() && self.spec.pod.is_none();
+        if !is_candidate && self.spec.pilot.is_none() {
+            return;
         }
+        let Ok(task) = codec::from_str::<Task>(json) else {
+            return;
+        };
+
+        if is_candidate && let Some(status) = &task.status {
+            self.status.is_outdated = lifecycle::is_outdated(&task.spec, status);
+        }
+        if let Some(spec) = task.spec.pilot.as_deref() {
+            self.pilot = Some(Box::new(CachedPilot {
+                spec: spec.clone(),
+                source: RunSource::of(&task),
+                time_limit: task.spec.max_run_time,
+                status: task.status.unwrap_or_default(),
+            }));
+        }
+    }
+
+    /// Whether the Task is pending, and might start if other work ended.
+    pub(crate) fn awaits_capacity(&self) -> bool {
+        if self.status.state != TaskState::Pending || self.spec.killed {
+            return false;
+        }
+        let waiting = self.status.waiting.as_ref();
+        let refusals = waiting.map_or(&[][..], |waiting| &waiting.refusals);
+        if refusals.is_empty() {
+            // It has no explanation yet, or waits for its parents.
+            return self.spec.after.is_none();
+        }
+        refusals.iter().any(|refusal| {
+            matches!(
+                refusal.cause,
+                Cause::Insufficient
+                    | Cause::Reserved
+                    | Cause::Guaranteed
+                    | Cause::QuotaLimit
+                    | Cause::FairShare
+                    | Cause::Group
+            )
+        })
     }
 
     /// Returns the name by which others find a Mesos task.
@@ -135,6 +185,20 @@ pub(crate) struct EndpointTaskStatus {
     pub started_at: Option<Time>,
     pub address: Option<String>,
     pub ports: Vec<ContainerPort>,
+    waiting: Option<WaitingCauses>,
+}
+
+/// The part of an `Explanation` that has its causes.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct WaitingCauses {
+    refusals: Vec<RefusalCategory>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct RefusalCategory {
+    cause: Cause,
 }
 
 impl Resource for EndpointTask {

@@ -99,6 +99,12 @@ impl<C: WorkloadController> ControllerFixture<C> {
         self.apply(plural, ListWatchUpdate::Deleted(object));
     }
 
+    /// Starts again as a new leader does, with an empty cache.
+    pub(crate) fn restart(&mut self, controller: C) {
+        self.controller = controller;
+        self.cache = WorkloadCache::default();
+    }
+
     fn apply(&mut self, plural: &str, update: ListWatchUpdate<CachedObject>) {
         let mut queue = Vec::new();
         for change in self.cache.apply(plural, update) {

@@ -3,20 +3,21 @@
 //! Each Pod has the tracking finalizer until it is counted. One transaction counts a Pod and
 //! removes its finalizer, so each Pod counts once and `uncountedTerminatedPods` stays empty.
 
-mod backoff;
-mod completion;
-mod failure_policy;
+pub(crate) mod backoff;
+pub(crate) mod completion;
+pub(crate) mod failure_policy;
 mod gang;
 mod indexes;
 mod new_pods;
 mod progress;
 mod running;
+pub(crate) mod status;
 mod stop_order;
 mod sync;
 #[cfg(test)]
 mod tests;
 mod time_limits;
-mod tracking;
+pub(crate) mod tracking;
 
 use std::collections::BTreeMap;
 
@@ -79,9 +80,7 @@ impl WorkloadController for JobController {
             self.running.remove(key);
             return expire(job, context).unwrap_or_default();
         }
-        // A cancelled Job must end now, and creates no Pods.
-        let is_cancelled = JobCancellation::of(&job.metadata) == JobCancellation::All;
-        if !is_managed(job) || (dependency::job_awaits_parents(job) && !is_cancelled) {
+        if !is_managed(job) || awaits_parents(job) {
             return WritePlan::default();
         }
 
@@ -105,6 +104,12 @@ impl WorkloadController for JobController {
         running.on_plan(&plan, context.now);
         plan
     }
+}
+
+/// Whether the Job must not start yet. A cancelled Job must end now, and starts nothing.
+pub(crate) fn awaits_parents(job: &Job) -> bool {
+    dependency::job_awaits_parents(job)
+        && JobCancellation::of(&job.metadata) != JobCancellation::All
 }
 
 fn selector(job: &Job) -> LabelSelector {

@@ -54,6 +54,8 @@ mod daemon_set;
 // Workloads that run to completion, and autoscaling.
 mod job;
 
+mod array;
+
 mod cron_job;
 
 mod autoscaler;

@@ -273,7 +273,13 @@ impl SimulatedHost {
         reason = "the other effects concern files"
     )]
     fn handle(&mut self, event: Event, network: &mut SimulatedNetwork) {
-        for effect in self.manager.handle(event, self.now_ms(network)) {
+        let now_ms = self.now_ms(network);
+        let mut effects = self.manager.handle(event, now_ms);
+        // The model has no files to keep for rows.
+        for (id, _) in self.manager.deleted_runs(None) {
+            effects.extend(self.manager.handle(Event::HasNoRows(id), now_ms));
+        }
+        for effect in effects {
             match effect {
                 Effect::Checkpoint(id, _) => {
                     self.after(20, ProcessEvent::Checkpointed(id), network)

@@ -1,5 +1,6 @@
 //! The controllers of one epoch, connected to the simulated network as their edges would be.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use client::ListWatchUpdate;
@@ -58,7 +59,8 @@ pub(crate) struct LeaderControllers {
     /// When the allocator's core, and that of the workloads, must take a step.
     wake_ms: [Option<u64>; 2],
     next_poll_ms: u64,
-    watches_tasks: bool,
+    /// The resources that the workloads have begun to watch since their start.
+    watched_on_demand: BTreeSet<&'static str>,
 }
 
 fn start_workloads(epoch: u64, network: &mut SimulatedNetwork) -> WorkloadCore {
@@ -94,7 +96,7 @@ impl LeaderControllers {
             first_workload_id: 0,
             wake_ms: [None; 2],
             next_poll_ms: network.now_ms,
-            watches_tasks: false,
+            watched_on_demand: BTreeSet::new(),
         }
     }
 
@@ -212,10 +214,12 @@ impl LeaderControllers {
                 network.disconnect(client);
                 self.workloads = start_workloads(self.epoch, network);
                 self.first_workload_id = REQUESTS_PER_RUN / 2;
-                self.watches_tasks = false;
+                self.watched_on_demand.clear();
             }
-            if self.workloads.needs("tasks") && !std::mem::replace(&mut self.watches_tasks, true) {
-                network.relist((client, "tasks"));
+            for plural in WorkloadCore::WATCHED_ON_DEMAND {
+                if self.workloads.needs(plural) && self.watched_on_demand.insert(plural) {
+                    network.relist((client, plural));
+                }
             }
             let step = self.workloads.step(timestamp(clock.local_ms(now_ms)));
             let wake_ms = step.wake_at.map(|at| at.as_millisecond().unsigned_abs());

@@ -11,6 +11,7 @@ mod agent_groups;
 mod api;
 mod claims;
 mod console;
+mod histories;
 mod mesos;
 mod network;
 mod pools;
@@ -89,6 +90,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         Box::pin(variables::check(&admin, &client)).await?;
         workloads::check_templates(&admin, &client).await?;
         Box::pin(claims::check(&admin, &client)).await?;
+        Box::pin(histories::check(&admin, &client)).await?;
         agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
         Box::pin(agent_groups::check(&admin, &client)).await?;

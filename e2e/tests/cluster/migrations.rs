@@ -102,7 +102,7 @@ fn data_directory_of_46ba22b_opens_with_all_objects() {
 
 /// Format 1 as release 0.4.0 wrote it as root, with a tenant that has a uid, an Ingress of the class
 /// `nginx`, an external Framework with a Reservation, and finished tasks. Its array is not listed,
-/// because an array is deleted a week after its end.
+/// because the migration removes its lifetime.
 #[test]
 #[ignore = "system tier: needs root"]
 fn data_directory_of_008af0e_opens_with_all_objects() {

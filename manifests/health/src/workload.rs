@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::selector::{format_selector, selector_of};
-use manifests::workload::required_completions;
+use manifests::workload::{ARRAY_MANAGER, required_completions};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -76,6 +76,7 @@ pub struct WorkloadView {
 pub struct WorkloadViewSpec {
     replicas: Option<i32>,
     completions: Option<i32>,
+    managed_by: String,
     pub paused: bool,
     pub suspend: bool,
     selector: Option<EitherSelector>,
@@ -125,6 +126,7 @@ pub struct WorkloadViewStatus {
     start_time: Option<Time>,
     succeeded: i32,
     failed: i32,
+    pub failed_indexes: String,
     pub conditions: Vec<Condition>,
 }
 
@@ -245,6 +247,11 @@ impl WorkloadView {
     pub fn blocking_dependency(&self) -> Option<UnmetDependency> {
         let first = self.unmet_dependencies().into_iter().next();
         first.filter(UnmetDependency::is_final)
+    }
+
+    /// Whether it is a Job with pilots instead of Pods.
+    pub fn is_array(&self) -> bool {
+        self.spec.managed_by == ARRAY_MANAGER
     }
 
     /// Returns where it is on the way to its spec.

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Task;
 use crate::lifecycle::TaskState;
 
 /// Ended runs. What many rows have in common is stored once.
@@ -47,6 +48,37 @@ pub struct RunSource {
     /// For another task: when its run began to wait, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queued_ms: Option<i64>,
+    /// Whether the task was a Pod's. Admission then sees a read of its files as an exec in that Pod.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pod: bool,
+    /// The users whose account or variables the task had. Only they and administrators may read its files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub private_to: Vec<String>,
+}
+
+impl RunSource {
+    /// Returns the source for a task's current attempt. Every stored source must start from this,
+    /// because it records who may read the files.
+    #[must_use]
+    pub fn of(task: &Task) -> Self {
+        let status = task.status.as_ref();
+        let is_pilot = task.spec.pilot.is_some();
+        let queued_at = status.and_then(|status| status.queued_at.as_ref());
+        let queued_at = queued_at.filter(|_| !is_pilot);
+        let agent = status.and_then(|status| status.agent.clone());
+        let mut private_to = Vec::from_iter(task.private_to().map(|(_, user)| user.to_owned()));
+        private_to.dedup();
+        Self {
+            task: task.metadata.name.clone().unwrap_or_default(),
+            uid: task.metadata.uid.clone().unwrap_or_default(),
+            attempt: status.map_or(0, |status| status.attempt),
+            agent: agent.or_else(|| task.spec.agent.clone()),
+            is_pilot,
+            queued_ms: queued_at.map(|at| at.0.as_millisecond()),
+            is_pod: task.spec.pod.is_some(),
+            private_to,
+        }
+    }
 }
 
 /// How a run has ended.

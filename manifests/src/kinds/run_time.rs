@@ -123,8 +123,8 @@ impl RunTerms {
             .unwrap_or_default()
             .for_job(spec.job_deadline());
         let imposed = pool.imposed(spec.own_time_limit(), spec.is_service());
-        // The deadline of an ordinary Pod can never be raised, so no extension needs a record of it.
-        let own = if spec.is_ordinary_pod() {
+        // The deadline of a Pod can never be raised, so no extension needs a record of it.
+        let own = if spec.pod.is_some() {
             None
         } else {
             spec.own_time_limit()
@@ -139,11 +139,6 @@ impl RunTerms {
 }
 
 impl TaskSpec {
-    /// Whether the task runs a Pod that is no index of an array, and so has Kubernetes' deadline.
-    fn is_ordinary_pod(&self) -> bool {
-        self.pod.as_ref().is_some_and(|pod| !pod.array)
-    }
-
     /// Returns the deadline of the Job that the task's Pod belongs to.
     #[must_use]
     pub fn job_deadline(&self) -> Option<Span> {

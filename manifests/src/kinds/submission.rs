@@ -41,7 +41,7 @@ pub struct SealedVariables {
     #[serde(default)]
     #[schemars(regex(pattern = "^[0-9a-f]{0,32}$"))]
     pub id: String,
-    /// The ciphertext. The Pods of a Job leave it out, and use their Job's annotation `stoa.dev/variables`.
+    /// The ciphertext. The Pods and pilots of a Job leave it out, and use their Job's annotation `stoa.dev/variables`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub data: String,
 }
@@ -63,8 +63,9 @@ impl SealedVariables {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Script {
-    /// The script.
-    #[schemars(length(min = 1, max = 65_536))]
+    /// The script. A pilot leaves it out, and runs that of its Job.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 65_536))]
     pub text: String,
     /// The file of standard output, as a filename pattern of `sbatch`. The log gets a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]

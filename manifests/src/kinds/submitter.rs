@@ -1,6 +1,6 @@
 //! Namespaces of colleagues, whose commands run as the accounts of their submitters.
 
-use super::{TaskSpec, TaskStatus};
+use super::{Task, TaskSpec, TaskStatus};
 use crate::lifecycle::TaskState;
 
 /// The annotation that makes a Namespace one of colleagues.
@@ -35,6 +35,28 @@ pub fn user_framework(account: &str, pool: &str) -> String {
         .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let label = Some(label.trim_matches('-')).filter(|label| !label.is_empty());
     format!("user.{}.{pool}", label.unwrap_or("other"))
+}
+
+impl Task {
+    /// Returns the users whose account or variables the task has, each after the words that say which.
+    /// After an edit, the run may still have the earlier submitter's.
+    pub fn private_to(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let process = self.status.as_ref();
+        let process = process.and_then(|status| status.process.as_ref());
+        let of_run = process.and_then(|process| process.account.as_deref());
+        let is_confined = of_run.is_some() || self.spec.namespace_user == Some(true);
+        let of_spec = self.spec.submitter.as_deref();
+        let of_spec = of_spec.filter(|user| is_confined && is_account_name(user));
+        let variables = [
+            process.and_then(|process| process.variables_of.as_deref()),
+            self.spec.sealed_variables().map(|sealed| &*sealed.user),
+        ];
+
+        let accounts = [of_run, of_spec].map(|user| ("runs as the account", user));
+        let variables = variables.map(|user| ("has the variables", user));
+        let users = accounts.into_iter().chain(variables);
+        users.filter_map(|(relation, user)| Some((relation, user.filter(|user| !user.is_empty())?)))
+    }
 }
 
 impl TaskSpec {

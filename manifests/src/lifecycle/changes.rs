@@ -225,6 +225,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ..immutable("Task", "pod")
     },
     SpecChangeRule {
+        note: "Only the server sets it. A pilot can be killed or deleted; for any other change, change its Job.",
+        ..immutable("Task", "pilot")
+    },
+    SpecChangeRule {
         note: "The server sets it when the task is created, and when its process changes.",
         ..immutable("Task", "namespaceUid")
     },

@@ -35,6 +35,11 @@ impl UnreachableTimeout {
     #[must_use]
     pub fn from_spec(spec: &TaskSpec) -> Self {
         let policy = spec.unreachable.as_ref();
+        // A cancelled array ends only after its pilots, so a killed one must not wait for ever.
+        if spec.killed && spec.pilot.is_some() {
+            let own = policy.and_then(|policy| policy.replace_after);
+            return Self::Explicit(own.unwrap_or(DEFAULT_REPLACE_AFTER));
+        }
         if spec.killed || policy.is_some_and(|policy| policy.wait) {
             return Self::Indefinite;
         }
@@ -123,6 +128,10 @@ mod tests {
                 UnreachableTimeout::Indefinite,
             ),
             (json!({"unreachable": {}}), UnreachableTimeout::Indefinite),
+            (
+                json!({"killed": true, "unreachable": {"wait": true}, "pilot": {"job": "j", "jobUid": "u"}}),
+                UnreachableTimeout::Explicit(DEFAULT_REPLACE_AFTER),
+            ),
             (json!({"unreachable": {"replaceAfter": "1m"}}), minute),
             (
                 json!({"mesos": {}, "unreachable": {"replaceAfter": "1m"}}),

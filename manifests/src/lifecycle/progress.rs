@@ -44,7 +44,7 @@ pub fn task_progress(spec: &TaskSpec, status: &TaskStatus) -> Option<Condition> 
     let runs_again = if state.is_terminal() {
         should_retry(spec, status, 0).is_some()
     } else {
-        !spec.killed && is_outdated(spec, status)
+        !spec.killed && spec.pilot.is_none() && is_outdated(spec, status)
     };
     if runs_again {
         return Some(progress_condition(RECONCILING, RESTARTING));

@@ -26,8 +26,8 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
         return None;
     }
     // A Mesos framework is notified of the end, and launches a replacement itself. So does the
-    // controller of a Pod.
-    if spec.mesos.is_some() || spec.pod.is_some() {
+    // controller of a Pod or of a pilot.
+    if spec.mesos.is_some() || spec.pod.is_some() || spec.pilot.is_some() {
         return None;
     }
     // A task that has also been changed runs again in any case.

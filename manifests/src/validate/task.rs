@@ -60,10 +60,17 @@ impl SemanticValidator {
                 .push(FieldError::forbidden(submission.path.clone(), reason));
         }
         let script = submission.field("script");
-        if !script.value.is_null() && !has("command") {
+        // A pilot has its command in a container, and gets the text from its Job.
+        let is_own_script = !script.value.is_null() && !has("pilot");
+        if is_own_script && !has("command") {
             let reason = "needs spec.command, whose first word is the script's file name";
             self.errors
                 .push(FieldError::forbidden(script.path.clone(), reason));
+        }
+        let text = script.field("text");
+        if is_own_script && text.text().is_none_or(str::is_empty) {
+            self.errors
+                .push(FieldError::required(text.path, "the text of the script"));
         }
         self.duration(&script.field("signal").field("before"));
         // A script that lacks a variable may delete the wrong files, so it must not run without them.

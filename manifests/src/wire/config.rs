@@ -102,8 +102,13 @@ pub struct SealRequest {
     pub variables: BTreeMap<String, String>,
 }
 
-/// Returns the key of an object in a response. `plural` is `configmaps`, `secrets` or `sealedvariables`.
+/// Returns the key of an object in a response. `plural` is `configmaps`, `secrets`, `sealedvariables` or
+/// [`PILOT_SCRIPTS`].
 #[must_use]
 pub fn config_key(plural: &str, namespace: &str, name: &str) -> String {
     format!("{plural}/{namespace}/{name}")
 }
+
+/// The resource under which a response has the script of a pilot. The name is the pilot's uid, and the
+/// script is the only value of `text`.
+pub const PILOT_SCRIPTS: &str = "scripts";

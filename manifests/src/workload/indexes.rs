@@ -47,7 +47,8 @@ impl IndexSet {
 
     fn from_ranges(mut ranges: Vec<(i32, i32)>) -> Self {
         ranges.retain(|(start, end)| start < end);
-        ranges.sort_unstable();
+        // The stable sort merges sorted runs in linear time.
+        ranges.sort();
         ranges.dedup_by(|next, kept| {
             let touches = next.0 <= kept.1;
             if touches {
@@ -71,20 +72,33 @@ impl IndexSet {
         Self::from_ranges([&self.0[..], &other.0[..]].concat())
     }
 
-    /// Returns the indexes that `other` lacks.
+    /// Returns the indexes that any of the sets has.
+    #[must_use]
+    pub fn union_of<'a>(sets: impl IntoIterator<Item = &'a Self>) -> Self {
+        let ranges = sets.into_iter().flat_map(|set| &set.0);
+        Self::from_ranges(ranges.copied().collect())
+    }
+
+    /// Returns the indexes that `other` lacks. For a small set that is cheap, however large `other` is.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
-        self.complement().union(other).complement()
+        let mut kept = Vec::new();
+        for &(mut start, end) in &self.0 {
+            let first = other.0.partition_point(|removed| removed.1 <= start);
+            let overlapping = other.0[first..].iter();
+            for removed in overlapping.take_while(|removed| removed.0 < end) {
+                kept.push((start, removed.0));
+                start = removed.1;
+            }
+            kept.push((start, end));
+        }
+        Self::from_ranges(kept)
     }
 
     /// Returns the indexes that both sets have.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        self.without(&other.complement())
-    }
-
-    fn complement(&self) -> Self {
-        Self::from_ranges(self.gaps(i32::MAX).collect())
+        self.without(&self.without(other))
     }
 
     /// Whether the set has no index.
@@ -153,5 +167,19 @@ mod tests {
         assert_eq!((more.to_string(), more.count()), ("1-4,7-10".into(), 8));
         assert!(more.contains(4) && !more.contains(5));
         assert_eq!(more.count_shared(&IndexSet::parse(Some("4-7"), 11)), 2);
+    }
+
+    #[test]
+    fn differences_and_intersections_agree_with_bit_masks() {
+        let set = |mask: u8| {
+            let indexes = (0..6).filter(|index| mask & (1 << index) != 0);
+            IndexSet::default().with(indexes)
+        };
+        for left in 0..64 {
+            for right in 0..64 {
+                assert_eq!(set(left).without(&set(right)), set(left & !right));
+                assert_eq!(set(left).intersection(&set(right)), set(left & right));
+            }
+        }
     }
 }

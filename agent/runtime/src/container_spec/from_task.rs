@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, EnvVar, HostPathVolumeSource, ResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::kinds::run_history::RunHistory;
 use manifests::kinds::submission::Submission;
 use manifests::kinds::{
     BoundClaim, Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference, escape_references,
@@ -20,13 +21,20 @@ const MAIN: &str = "main";
 /// The kernel's maximum hostname length.
 const HOSTNAME_MAX: usize = 63;
 
+/// Returns the name of the RunHistory that gets a task's rows, if it is a pilot.
+#[must_use]
+pub fn pilot_head(task: &Task) -> Option<String> {
+    let pilot = task.spec.pilot.as_ref()?;
+    Some(RunHistory::job_head_name(&pilot.job, &pilot.job_uid))
+}
+
 impl RunContainers {
     /// Returns the task's container settings, or `None` for a plain command.
     #[must_use]
     pub fn from_task(task: &Task) -> Option<Self> {
         let spec = &task.spec;
         let time_limit = task.run_time_limit();
-        if task.is_plain_command() {
+        if task.is_plain_command() && spec.pilot.is_none() {
             return None;
         }
         let wanted = spec.network.clone().unwrap_or_default();
@@ -67,6 +75,8 @@ impl RunContainers {
             init_process: spec.init_process,
             volume_group: None,
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
+            is_pilot: spec.pilot.is_some(),
+            pilot_head: pilot_head(task),
             run_max_ms: time_limit.map(|span| span.ms()),
             submission: spec.submission.clone().map(without_ciphertext),
             pod: spec.pod.clone(),

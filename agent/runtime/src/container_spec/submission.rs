@@ -28,6 +28,12 @@ impl RunContainers {
         self.submission.as_ref()?.variables.as_ref()
     }
 
+    /// Whether the text of the run's script must come from the servers.
+    #[must_use]
+    pub fn lacks_script_text(&self) -> bool {
+        self.is_pilot && self.script().is_some_and(|script| script.text.is_empty())
+    }
+
     /// Returns the run's batch script, if it has one.
     #[must_use]
     pub fn script(&self) -> Option<&Script> {

@@ -2,6 +2,7 @@
 
 pub mod data_dir;
 pub mod deleted_pods;
+pub mod kept_runs;
 pub mod run;
 pub mod running_runs;
 
@@ -10,6 +11,7 @@ mod shared_sync;
 pub mod segments;
 pub mod time_index;
 
+pub mod journal;
 pub mod output;
 
 pub mod disk_space;

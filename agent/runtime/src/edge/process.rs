@@ -16,6 +16,7 @@ mod launch;
 mod mesos_user;
 mod namespace_user;
 mod pid_namespace;
+mod pilot;
 mod plain;
 pub mod prepare;
 mod process_set;

@@ -135,6 +135,7 @@ impl PlanContext<'_> {
             Some(prepared) => env.extend(prepared.clone()),
             None => env.extend(self.literal_env()),
         }
+        self.add_index_variables(&mut env);
         let stoa_env = self.spec.env.iter();
         let stoa_env = stoa_env.filter(|(name, _)| name.starts_with("STOA_"));
         env.extend(stoa_env.map(|(name, value)| (name.clone(), value.clone())));

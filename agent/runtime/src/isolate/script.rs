@@ -98,18 +98,20 @@ impl PlanContext<'_> {
         words.push(dir.join(TEXT).join(name).display().to_string());
         command.splice(..1, words);
 
-        let file = |pattern: Option<&String>| {
-            let file = expand_file_pattern(pattern?, env);
-            let is_file = !["", "/dev/null", "/dev/stdout", "/dev/stderr"].contains(&file.as_str());
-            is_file.then(|| PathBuf::from(file))
-        };
+        // A pilot's supervisor completes the plan for each index.
+        let mut files = [None, None];
+        if !self.pod.is_pilot {
+            let restarts = match self.pod_settings() {
+                Some(pod) => pod.earlier_pods.map(u64::from),
+                None => number(env, "STOA_ATTEMPT"),
+            };
+            add_run_variables(env, restarts);
+            files = output_files(script, env);
+        }
         // The members of a job on several hosts share the files, and start in any order.
         let has_peers = env["SLURM_JOB_NUM_NODES"] != "1";
         Some(ScriptPlan {
-            files: [
-                file(script.output.as_ref()),
-                file(script.error.as_ref().or(script.output.as_ref())),
-            ],
+            files,
             append: script.append || has_peers,
             may_use_sh,
         })
@@ -117,19 +119,7 @@ impl PlanContext<'_> {
 
     /// Adds the variables that the script does not have yet.
     fn add_script_variables(&self, prepared: &PreparedScript, env: &mut BTreeMap<String, String>) {
-        let number = |name: &str| env.get(name)?.parse::<u64>().ok();
         let array = env.get("STOA_ARRAY_UID").map(|uid| job_id(uid));
-        let id = match array {
-            Some(id) => id.saturating_add(number("SLURM_ARRAY_TASK_ID").unwrap_or(0)),
-            None => env
-                .get("STOA_JOB_UID")
-                .or(env.get("STOA_TASK_UID"))
-                .map_or(JOB_ID_MIN, |uid| job_id(uid)),
-        };
-        let restarts = match self.pod_settings() {
-            Some(pod) => pod.earlier_pods.map(u64::from),
-            None => number("STOA_ATTEMPT"),
-        };
         let directory = self.working_dir().display().to_string();
         let agent = env.get("STOA_AGENT").cloned().unwrap_or_default();
         // Programs connect to the names in the node list, and an agent's name need not resolve.
@@ -144,7 +134,6 @@ impl PlanContext<'_> {
             ("HOSTNAME", hostname.clone()),
             ("PWD", directory.clone()),
             ("SLURMD_NODENAME", agent.clone()),
-            ("SLURM_JOB_ID", id.to_string()),
             ("SLURM_JOB_NAME", self.container.script_name()),
             ("SLURM_JOB_NODELIST", hostname.clone()),
             ("SLURM_JOB_PARTITION", self.spec.namespace.clone()),
@@ -154,18 +143,12 @@ impl PlanContext<'_> {
             ("USER", self.user_name(prepared).to_owned()),
         ];
         defaults.extend(array.map(|id| ("SLURM_ARRAY_JOB_ID", id.to_string())));
-        defaults.extend(
-            restarts
-                .filter(|count| *count > 0)
-                .map(|count| ("SLURM_RESTART_COUNT", count.to_string())),
-        );
         defaults.extend(FIXED_VARIABLES.map(|(name, value)| (name, value.to_owned())));
         for (name, value) in defaults {
             env.entry(name.to_owned()).or_insert(value);
         }
         for (name, source) in [
             ("LOGNAME", "USER"),
-            ("SLURM_JOBID", "SLURM_JOB_ID"),
             ("SLURM_JOB_CPUS_PER_NODE", "SLURM_CPUS_ON_NODE"),
             ("SLURM_JOB_USER", "USER"),
             ("SLURM_NODELIST", "SLURM_JOB_NODELIST"),
@@ -228,6 +211,46 @@ impl PlanContext<'_> {
         }
         mounts
     }
+}
+
+/// Adds the variables that differ between the runs of an array, unless the script has them.
+pub(super) fn add_run_variables(env: &mut BTreeMap<String, String>, restarts: Option<u64>) {
+    let id = match env.get("STOA_ARRAY_UID") {
+        Some(uid) => job_id(uid).saturating_add(number(env, "SLURM_ARRAY_TASK_ID").unwrap_or(0)),
+        None => env
+            .get("STOA_JOB_UID")
+            .or(env.get("STOA_TASK_UID"))
+            .map_or(JOB_ID_MIN, |uid| job_id(uid)),
+    };
+    let id = env
+        .entry("SLURM_JOB_ID".to_owned())
+        .or_insert_with(|| id.to_string())
+        .clone();
+    env.entry("SLURM_JOBID".to_owned()).or_insert(id);
+    if let Some(count @ 1..) = restarts {
+        env.entry("SLURM_RESTART_COUNT".to_owned())
+            .or_insert_with(|| count.to_string());
+    }
+}
+
+fn number(env: &BTreeMap<String, String>, name: &str) -> Option<u64> {
+    env.get(name)?.parse().ok()
+}
+
+/// Returns the files of a script's standard output and standard error.
+pub(super) fn output_files(
+    script: &Script,
+    env: &BTreeMap<String, String>,
+) -> [Option<PathBuf>; 2] {
+    let file = |pattern: Option<&String>| {
+        let file = expand_file_pattern(pattern?, env);
+        let is_file = !["", "/dev/null", "/dev/stdout", "/dev/stderr"].contains(&file.as_str());
+        is_file.then(|| PathBuf::from(file))
+    };
+    [
+        file(script.output.as_ref()),
+        file(script.error.as_ref().or(script.output.as_ref())),
+    ]
 }
 
 /// Derives a job id from 52 random bits of a uid, so that it needs no counter and is the same in every

@@ -123,6 +123,19 @@ impl IsolationFixture {
     }
 }
 
+#[test]
+fn a_pilot_gives_each_run_its_index() {
+    let pilot = IsolationFixture::host().with(|case| {
+        case.pod.is_pilot = true;
+        let words = ["fit", "$(JOB_COMPLETION_INDEX)", "$$(SLURM_ARRAY_TASK_ID)"];
+        case.container.command = Some(strings(&words));
+    });
+    let id = crate::pilot::IndexRunId { index: 7, run: 0 };
+    let plan = pilot.plan().for_index(id, None);
+    assert_eq!(plan.command, ["fit", "7", "$(SLURM_ARRAY_TASK_ID)"]);
+    assert_eq!(plan.env["SLURM_ARRAY_TASK_ID"], "7");
+}
+
 fn tree(plan: &ProcessPlan) -> Option<&MountTree> {
     plan.steps.iter().find_map(|step| {
         if let IsolationStep::Root(tree) = step {

@@ -53,9 +53,11 @@ impl PlanContext<'_> {
         {
             return Err(format!("subPathExpr: the variable {name} has no value"));
         }
-        Ok(expanded
-            .ok_or("subPathExpr: the path is too long with its variables")?
-            .into())
+        let path = expanded.ok_or("subPathExpr: the path is too long with its variables")?;
+        if path.contains(super::INDEX_PLACEHOLDER) {
+            return Err("subPathExpr: the indexes of an array share their mounts, so it cannot use the index".to_owned());
+        }
+        Ok(path.into())
     }
 
     /// Returns the mount whose volume has the files of `wanted`, and their path in that volume. It

@@ -1,7 +1,11 @@
 //! Streams a run's log, with support for the `tail`, `since` and `follow` options.
 
 pub(crate) mod export;
+mod frame_reader;
+mod index_logs;
 mod merge;
+mod pending;
+mod pilot_log;
 mod reader;
 pub(crate) mod tails;
 
@@ -13,6 +17,7 @@ use client::channel::STDOUT;
 use client::pipe::{PipeChunk, PipeMessage};
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use runtime::edge::files::journal;
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use runtime::edge::files::run::RunDir;
 use runtime::edge::files::segments::LogSegments;
@@ -20,7 +25,10 @@ use runtime::edge::kernel::inotify::FileWatcher;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
+use self::index_logs::IndexLogs;
+pub(crate) use self::index_logs::IndexSelector;
 use self::merge::LogMerger;
+use self::pilot_log::PilotLog;
 
 /// Selects the output streams of a log request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
@@ -62,13 +70,26 @@ pub(crate) struct LogPart {
     pub(crate) bytes: Bytes,
 }
 
+/// What a log stream reads.
+#[derive(Debug)]
+enum LogSource {
+    /// The log files of one process.
+    Segments(LogMerger),
+    /// All output of a pilot.
+    Pilot(PilotLog),
+    /// Runs of a pilot's indexes, each under its headers.
+    Indexes(Box<IndexLogs>),
+}
+
 /// An open log stream.
 #[derive(Debug)]
 pub(crate) struct LogStream {
-    merger: LogMerger,
+    source: LogSource,
     /// Set only when following the log: the file watcher and the run's record directory. That
     /// directory shows whether the run has exited.
     watcher: Option<(FileWatcher, RunDir)>,
+    /// Whether the watcher has a pilot's journal and output file.
+    is_pilot_watched: bool,
     /// The permit that counts this stream against the agent's limit on concurrent log streams.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -81,18 +102,39 @@ impl LogStream {
         process: &str,
         options: LogReadOptions,
     ) -> io::Result<Self> {
-        let outputs = LogSegments::for_process(sandbox, run_dir, process);
-        let merger = LogMerger::open(&outputs, LogInstances::new(run_dir, process), options)?;
+        let dir = RunDir::new(run_dir.to_path_buf());
+        let source = if is_pilot(&dir) {
+            LogSource::Pilot(PilotLog::of_all_runs(&dir, has_exited(&dir)?, options)?)
+        } else {
+            let outputs = LogSegments::for_process(sandbox, run_dir, process);
+            let instances = LogInstances::new(run_dir, process);
+            LogSource::Segments(LogMerger::open(&outputs, instances, options)?)
+        };
+        Self::new(source, dir, options)
+    }
+
+    /// Opens the logs of a pilot's indexes. The stream's bytes are `IndexLogHeader`s and their payloads.
+    pub(crate) fn open_indexes(
+        dir: RunDir,
+        selector: &IndexSelector,
+        options: LogReadOptions,
+    ) -> io::Result<Self> {
+        let logs = IndexLogs::open(&dir, selector, has_exited(&dir)?, options)?;
+        Self::new(LogSource::Indexes(Box::new(logs)), dir, options)
+    }
+
+    fn new(source: LogSource, dir: RunDir, options: LogReadOptions) -> io::Result<Self> {
         let watcher = if options.follow {
             let watcher = FileWatcher::new();
-            watcher.add_dir(run_dir)?;
-            Some((watcher, RunDir::new(run_dir.to_path_buf())))
+            watcher.add_dir(dir.path())?;
+            Some((watcher, dir))
         } else {
             None
         };
         Ok(Self {
-            merger,
+            source,
             watcher,
+            is_pilot_watched: false,
             _permit: None,
         })
     }
@@ -111,9 +153,9 @@ impl LogStream {
         let mut end = Vec::new();
         let mut is_cut = false;
         loop {
-            let chunk = self.merger.read()?;
+            let (chunk, _) = self.read()?;
             if chunk.is_empty() {
-                return Ok((end, is_cut || !self.merger.take_gaps().is_empty()));
+                return Ok((end, is_cut || !self.take_gaps().is_empty()));
             }
             end.extend_from_slice(&chunk);
             while let Some(excess @ 1..) = end.len().checked_sub(bytes_max) {
@@ -171,7 +213,7 @@ impl LogStream {
         loop {
             let read = spawn_blocking(move || self.read().map(|read| (read, self))).await;
             let ((bytes, is_over), mut log) = read.map_err(io::Error::other)??;
-            let gaps = log.merger.take_gaps();
+            let gaps = log.take_gaps();
             if !bytes.is_empty() || !gaps.is_empty() {
                 return Ok(Some((LogPart { gaps, bytes }, log)));
             }
@@ -192,18 +234,45 @@ impl LogStream {
         // Check for the exit before reading, so that the last read comes after the last write.
         let followed = self.watcher.as_ref();
         let has_exited = followed.map_or(Ok(true), |(_, run)| has_exited(run))?;
-        let is_over = has_exited || self.merger.is_complete()?;
-        Ok((self.merger.read()?, is_over))
+        match &mut self.source {
+            LogSource::Segments(merger) => {
+                let is_over = has_exited || merger.is_complete()?;
+                Ok((merger.read()?, is_over))
+            }
+            LogSource::Pilot(log) => {
+                if followed.is_some() {
+                    log.extend(None, has_exited)?;
+                }
+                Ok((log.merger.read()?, has_exited || log.merger.is_at_limit()))
+            }
+            LogSource::Indexes(logs) => logs.read(has_exited),
+        }
+    }
+
+    fn take_gaps(&mut self) -> Vec<String> {
+        match &mut self.source {
+            LogSource::Segments(merger) => merger.take_gaps(),
+            LogSource::Pilot(log) => log.merger.take_gaps(),
+            // They are among its headers.
+            LogSource::Indexes(_) => Vec::new(),
+        }
     }
 
     /// Watches the active segment of each output stream for changes. Returns true if a watch was
     /// added.
     fn watch(&mut self) -> io::Result<bool> {
-        let Some((changes, _)) = &self.watcher else {
+        let Some((changes, dir)) = &self.watcher else {
             return Ok(false);
         };
+        let LogSource::Segments(merger) = &mut self.source else {
+            if self.is_pilot_watched {
+                return Ok(false);
+            }
+            self.is_pilot_watched = watch_pilot(changes, dir)?;
+            return Ok(self.is_pilot_watched);
+        };
         let mut is_new = false;
-        for output in &mut self.merger.readers {
+        for output in &mut merger.readers {
             if output.is_watched {
                 continue;
             }
@@ -217,6 +286,23 @@ impl LogStream {
         }
         Ok(is_new)
     }
+}
+
+/// Returns false if the supervisor has not created the files yet. The watch of their directory shows when
+/// it has.
+fn watch_pilot(changes: &FileWatcher, dir: &RunDir) -> io::Result<bool> {
+    for path in [journal::journal_path(dir), journal::output_path(dir)] {
+        match changes.add_file(&path) {
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(false),
+            added => added?,
+        }
+    }
+    Ok(true)
+}
+
+/// A pilot has no journal before its supervisor starts, and a power cut can take its spec.
+fn is_pilot(dir: &RunDir) -> bool {
+    journal::journal_path(dir).exists() || matches!(dir.spec(), Ok(Some(spec)) if spec.is_pilot())
 }
 
 /// Returns true if the run has exited. A missing run directory counts as exited, because it may be

@@ -5,14 +5,16 @@ use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
+use std::path::Path;
 use std::thread;
 
 use axum::body::Body;
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use image::edge::volume_archive::{COPY_DEPTH_MAX, pack_copy};
+use image::edge::volume_archive::{COPY_DEPTH_MAX, pack_copy, pack_empty_copy};
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -21,6 +23,8 @@ use crate::edge::executor::scope::SandboxScope;
 
 /// An archive counts as the log streams that would need as many descriptors, four each.
 pub(super) const STREAMS: u32 = COPY_DEPTH_MAX as u32 / 4;
+
+const MEDIA_TYPE: &str = "application/x-tar";
 
 /// Small files share a chunk.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -46,7 +50,20 @@ pub(super) async fn handle(scope: SandboxScope, query: Option<&str>) -> Response
     }
     let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
     let body = Body::from_stream(chunks.map(Ok::<_, Infallible>));
-    ([(CONTENT_TYPE, "application/x-tar")], body).into_response()
+    ([(CONTENT_TYPE, MEDIA_TYPE)], body).into_response()
+}
+
+/// Answers as [`handle`] does for an empty sandbox, which gets the mode and the times of `like`.
+pub(super) fn empty(like: &Path, query: Option<&str>) -> Result<Response, (StatusCode, String)> {
+    let path = files::query_value(query, "path").unwrap_or_default();
+    if !path.split('/').all(|part| matches!(part, "" | ".")) {
+        let message = "the run has left no files\n";
+        return Err((StatusCode::NOT_FOUND, message.to_owned()));
+    }
+    let mut archive = Vec::new();
+    let packed = File::open(like).and_then(|dir| pack_empty_copy(&dir, &mut archive));
+    packed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?;
+    Ok(([(CONTENT_TYPE, MEDIA_TYPE)], archive).into_response())
 }
 
 /// Returns the directory that has the path's last component, and that component.

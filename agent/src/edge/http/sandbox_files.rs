@@ -1,21 +1,45 @@
 //! `/v1/tasks/UID/ATTEMPT/files/PAGE`: Mesos's `/files` endpoints for one run, with its sandbox at
-//! the path `/`, and the page `archive`.
+//! the path `/`, and the page `archive`. For a pilot, `index` and `run` select the files of one run.
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use futures::StreamExt;
 use runtime::RunId;
+use runtime::pilot::IndexRunId;
+use serde::Deserialize;
 
-use super::{LogApiState, sandbox_archive};
+use super::{LogApiState, check_namespace, index_files, sandbox_archive};
 use crate::edge::executor::files;
 use crate::edge::executor::scope::SandboxScope;
+
+/// The parameters that select the files.
+#[derive(Debug, Deserialize)]
+pub(super) struct SandboxQuery {
+    namespace: Option<String>,
+    index: Option<i32>,
+    run: Option<u32>,
+}
+
+impl SandboxQuery {
+    fn index_run(&self, is_archive: bool) -> Result<Option<IndexRunId>, (StatusCode, String)> {
+        match (self.index, self.run) {
+            (None, None) => Ok(None),
+            (Some(index), Some(run)) if is_archive => Ok(Some(IndexRunId { index, run })),
+            (Some(_), _) | (_, Some(_)) => {
+                let message = "`index` and `run` must be given together, and only for an archive";
+                Err((StatusCode::BAD_REQUEST, message.to_owned()))
+            }
+        }
+    }
+}
 
 /// Handles the request. Its response counts as a log stream until it is sent.
 pub(super) async fn handle(
     State(state): State<LogApiState>,
     Path((uid, attempt, page)): Path<(String, u32, String)>,
+    Query(query): Query<SandboxQuery>,
     uri: Uri,
 ) -> Result<Response, (StatusCode, String)> {
     let invalid = || (StatusCode::BAD_REQUEST, "invalid task uid".to_owned());
@@ -26,7 +50,15 @@ pub(super) async fn handle(
     } else {
         1
     })?;
-    let sandbox = state.data_dir.sandbox(&id);
+    let dir = state.data_dir.run(&id);
+    check_namespace(&dir, query.namespace.as_deref())?;
+    let mut sandbox = state.data_dir.sandbox(&id);
+    if let Some(run) = query.index_run(is_archive)? {
+        match index_files::locate(dir.clone(), sandbox, run).await? {
+            Some(files) => sandbox = files,
+            None => return sandbox_archive::empty(dir.path(), uri.query()),
+        }
+    }
     if !sandbox.exists() {
         let message = "the agent has no sandbox of this run; it may have been collected";
         return Err((StatusCode::NOT_FOUND, message.to_owned()));

@@ -10,7 +10,7 @@ use runtime::edge::files::run::{RUN_STATE_FILES, RunDir};
 use runtime::edge::kernel::clock;
 use runtime::edge::kernel::inotify::FileWatcher;
 use runtime::edge::process::follow;
-use runtime::{ExitCause, RunId, RunSpec, StartBlocker, Started};
+use runtime::{ExitCause, RunId, RunSpec, StartBlocker, Started, StopReason};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -156,6 +156,9 @@ impl LifecycleWorker {
         let mut hasher = DefaultHasher::new();
         id.hash(&mut hasher);
         let state = LifecycleState::new(stored.clone(), hasher.finish(), now());
+        if stored.spec.is_pilot() {
+            services.journals.follow(id, &dir, &stored.spec);
+        }
         let is_resumed = !stored.directives.containers.is_empty();
         let jobs = LifecycleJobs::new(services.clone(), id.clone(), is_resumed);
         if stored.prepared.is_none() && !(is_together && is_claimed) {
@@ -207,7 +210,8 @@ impl LifecycleWorker {
         let stored = self.store().await.and_then(|()| self.notify());
         let unhealthy = std::mem::take(&mut self.unhealthy);
         // A full disk takes no directives.
-        if stored.is_err() {
+        if let Err(error) = &stored {
+            self.stop_uncancelled_pilot(error).await;
             for (failed, grace_ms) in unhealthy {
                 self.jobs.stop_undirected(&failed, grace_ms);
             }
@@ -235,6 +239,26 @@ impl LifecycleWorker {
             self.jobs.release_unused_images(&self.state).await;
         }
         stored
+    }
+
+    /// Stops a pilot whose supervisor cannot be told to cancel an index. Its other indexes run again.
+    async fn stop_uncancelled_pilot(&mut self, error: &io::Error) {
+        let cancelled = |records: &LifecycleRecords| {
+            let pilot = records.directives.pilot.as_ref();
+            pilot
+                .map(|pilot| pilot.cancelled.clone())
+                .unwrap_or_default()
+        };
+        let wanted = cancelled(self.state.records());
+        if wanted.is_empty() || wanted == cancelled(&self.stored) {
+            return;
+        }
+        let failure = RunFailure {
+            stop: StopReason::Evicted,
+            message: format!("the agent cannot tell the pilot to cancel an index: {error}"),
+            grace_ms: None,
+        };
+        self.send(Event::Failing(self.id.clone(), failure)).await;
     }
 
     /// Returns a cause if this error ends a run that has no supervisor yet.

@@ -234,6 +234,8 @@ impl RunPreparer {
         // Volumes come first, because this step also loads the image pull secrets.
         let content = self.volumes.prepare_shared(id, spec, &waiting, stop).await;
         let content = content.map_err(config)?;
+        let with_script = content.script.map(|text| spec.with_script_text(text));
+        let spec = with_script.as_ref().unwrap_or(spec);
         let run = spec.container_spec.as_ref();
         let mut resources = PreparedResources {
             volumes: content.volumes,

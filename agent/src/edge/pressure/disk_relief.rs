@@ -12,8 +12,11 @@ use runtime::RunId;
 use runtime::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, imminent_exhaustion, safe_ms, shortage,
 };
-use runtime::edge::files::data_dir::remove_tree;
-use runtime::edge::files::disk_space::{clear_fetch_cache, measure, remove_run_files};
+use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use runtime::edge::files::disk_space::{
+    clear_fetch_cache, measure, remove_run_files, remove_with_record,
+};
+use runtime::edge::files::journal;
 use runtime::edge::kernel::clock;
 use runtime::edge::process::kill;
 use tokio::sync::{mpsc, oneshot};
@@ -22,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::disk_meter::{DiskMeter, FileLocation};
+use super::index_files::remove_above;
 use super::{CHECK_INTERVAL, RunEvictor};
 use crate::edge::sync::inventory::RunListQuery;
 use crate::pressure::disk::{DiskAction, DiskRelief, FileOwner, RunStage};
@@ -35,6 +39,13 @@ const DISK_INTERVAL_MIN: Duration = Duration::from_millis(25);
 
 /// The shortest time between two measurements of all runs, unless the disk is about to be full.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the measurement of kept runs may delay the eviction of a fast writer.
+const URGENT_MEASUREMENT_MAX: Duration = Duration::from_millis(100);
+
+/// The message starts with the same words as the kubelet's.
+const OUTPUT_EVICTION: &str = "The node was low on resource: ephemeral-storage. The output of the \
+                               pilot's indexes is above their requests";
 
 /// Interval at which the runs that have ended are measured in advance.
 const ENDED_RUNS_INTERVAL: Duration = Duration::from_secs(60);
@@ -116,8 +127,8 @@ impl DiskReliever {
                     let pause = (began.elapsed() * 4).clamp(MEASUREMENT_INTERVAL, CHECK_INTERVAL);
                     state.next_measurement = Instant::now() + pause;
                 }
-            } else {
-                ongoing = None;
+            } else if ongoing.take().is_some() {
+                self.meter.end_shortage();
             }
 
             let safe = Duration::from_millis(safe_ms(stats, self.threshold));
@@ -160,7 +171,10 @@ impl DiskReliever {
         loop {
             let meter = self.meter.clone();
             let listed = owners.clone();
-            let (disk, locations) = spawn_blocking(move || meter.measure(short, &listed)).await??;
+            let deadline = (is_urgent && measured.is_empty())
+                .then(|| Instant::now().into_std() + URGENT_MEASUREMENT_MAX);
+            let measurement = spawn_blocking(move || meter.measure(short, &listed, deadline));
+            let (disk, locations) = measurement.await??;
             let plan = state.relief.plan(&disk, clock::now_ms());
             let owner = |index: usize| &disk.runs[index].owner;
             let namespaces = plan.iter().map(|(index, _)| &owner(*index).namespace);
@@ -193,10 +207,49 @@ impl DiskReliever {
             }
             (FileLocation::Run(id), DiskAction::Remove(kind, message)) => {
                 let has_ended = owner.stage == RunStage::Ended;
-                self.remove(id, kind, has_ended, message).await;
+                let removed = self.remove(id, kind, message, move |data_dir, id, removal| {
+                    remove_run_files(data_dir, id, removal, has_ended)
+                });
+                removed.await;
+            }
+            (FileLocation::IndexFiles { pilot, kept_bytes }, DiskAction::Remove(kind, message)) => {
+                let removed = self.remove(pilot, kind, message, move |data_dir, id, removal| {
+                    let dir = data_dir.run(id);
+                    remove_with_record(&dir, removal, || remove_above(&dir, kept_bytes))
+                });
+                removed.await;
+            }
+            (
+                FileLocation::IndexOutput { pilot, is_running },
+                DiskAction::Remove(kind, message),
+            ) => {
+                let remove = if is_running {
+                    journal::remove_earlier_output
+                } else {
+                    journal::remove_output
+                };
+                let removed = self.remove(
+                    pilot.clone(),
+                    kind,
+                    message,
+                    move |data_dir, id, removal| {
+                        let dir = data_dir.run(id);
+                        remove_with_record(&dir, removal, || remove(&dir))
+                    },
+                );
+                // A file system without holes can only free the output once the pilot has ended.
+                if !removed.await && is_running {
+                    state.evicted.insert(pilot.clone());
+                    self.evict(pilot, OUTPUT_EVICTION.to_owned()).await;
+                }
             }
             (location @ FileLocation::Run(_), DiskAction::Discard)
             | (location @ FileLocation::DeletedPod(_), _) => self.discard(location).await,
+            // These count as ended runs.
+            (
+                FileLocation::IndexFiles { .. } | FileLocation::IndexOutput { .. },
+                DiskAction::Discard | DiskAction::Evict(_),
+            ) => {}
         }
     }
 
@@ -215,7 +268,11 @@ impl DiskReliever {
         }
     }
 
-    async fn remove(&self, id: RunId, kind: RemovedFilesKind, has_ended: bool, message: String) {
+    /// Announces a removal and calls `remove` with its record. Returns whether that has succeeded.
+    async fn remove<F>(&self, id: RunId, kind: RemovedFilesKind, message: String, remove: F) -> bool
+    where
+        F: FnOnce(&AgentDataDir, &RunId, RemovedFiles) -> io::Result<()> + Send + 'static,
+    {
         warn!(run = %id, "{message}");
         self.evictor.record(&id, "FilesRemoved", &message);
         // The servers store whole seconds, and the task manager compares its copy with theirs.
@@ -230,10 +287,12 @@ impl DiskReliever {
 
         let data_dir = self.evictor.data_dir.clone();
         let run = id.clone();
-        let removed = spawn_blocking(move || remove_run_files(&data_dir, &run, removal, has_ended));
-        if let Err(error) = removed.await.map_err(io::Error::other).flatten() {
+        let removed = spawn_blocking(move || remove(&data_dir, &run, removal));
+        let removed = removed.await.map_err(io::Error::other).flatten();
+        if let Err(error) = &removed {
             warn!(run = %id, %error, "cannot remove the run's files");
         }
+        removed.is_ok()
     }
 
     async fn discard(&self, location: FileLocation) {
@@ -242,6 +301,8 @@ impl DiskReliever {
         let removed = spawn_blocking(move || match location {
             FileLocation::Run(id) => data_dir.remove(&id),
             FileLocation::DeletedPod(path) => remove_tree(&path),
+            // An obsolete pilot is measured as one run.
+            FileLocation::IndexFiles { .. } | FileLocation::IndexOutput { .. } => Ok(()),
         });
         if let Err(error) = removed.await.map_err(io::Error::other).flatten() {
             warn!(%error, "cannot remove the files of an obsolete run");

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use runtime::RunId;
 use runtime::disk_space::DiskShortage;
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::journal::journal_path;
 use runtime::edge::files::run::RunDir;
 use runtime::edge::kernel::procs::{self, ProcStat};
 use runtime::edge::process::{cgroup, kill};
@@ -109,7 +110,13 @@ fn measure_run(
         }
     }
     let volumes = data_dir.volumes().join(id.to_string());
-    let records = data_dir.run(id).path().to_path_buf();
+    let dir = data_dir.run(id);
+    // The records of a pilot have what its earlier indexes have left. Its limit is that of one index.
+    let records = if journal_path(&dir).exists() {
+        dir.writable_layers()
+    } else {
+        dir.path().to_path_buf()
+    };
     walk.finish(vec![records, volumes, sandbox], files_max)
 }
 

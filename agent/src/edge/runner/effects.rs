@@ -323,6 +323,7 @@ impl EffectRunner {
     /// next run.
     async fn finish(&self, id: RunId, end: RunExit) {
         self.workers.stop(&id).await;
+        self.workers.finish_journal(&id).await;
         // The task manager ignores a container status that arrives after the exit.
         self.report_containers(&id).await;
         let preparer = self.preparer.clone();

@@ -14,7 +14,7 @@ use client::{Backoff, error_chain};
 use http::Request;
 use log_throttle::LogThrottle;
 use manifests::restore::KnownVolume;
-use manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use manifests::wire::{AgentInventory, DeletedTask, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::write_atomic;
@@ -40,6 +40,8 @@ pub(crate) enum RunListQuery {
     IsReported(oneshot::Sender<bool>),
     /// Whose the files of each run are.
     FileOwners(oneshot::Sender<BTreeMap<RunId, FileOwner>>),
+    /// The runs whose task has gone, after this one.
+    DeletedRuns(Option<RunId>, oneshot::Sender<Vec<(RunId, DeletedTask)>>),
 }
 
 impl RunListQuery {
@@ -51,6 +53,7 @@ impl RunListQuery {
             Self::InventoryAfterRestore(reply) => _ = reply.send(manager.inventory_after_restore()),
             Self::IsReported(reply) => _ = reply.send(manager.has_reported_inventory()),
             Self::FileOwners(reply) => _ = reply.send(manager.file_owners()),
+            Self::DeletedRuns(after, reply) => _ = reply.send(manager.deleted_runs(after.as_ref())),
         }
     }
 }

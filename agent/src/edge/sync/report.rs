@@ -100,7 +100,12 @@ async fn send<S: StatusUpdate>(
         ),
     };
     let statuses = batch.len();
-    info!(code, message, statuses, "a status report was rejected");
+    if code == 409 {
+        // Another writer was first, which is routine for a pilot.
+        debug!(message, statuses, "a status report was stale");
+    } else {
+        info!(code, message, statuses, "a status report was rejected");
+    }
     Err(match code {
         404 => ReportResponse::Gone,
         409 => ReportResponse::Stale,
@@ -127,7 +132,7 @@ impl StatusUpdate for StatusReport {
             &self.namespace,
             &self.name,
             &self.id,
-            self.version,
+            self.precondition(),
             &self.status,
         )
     }
@@ -139,9 +144,13 @@ pub(crate) fn status_patch(
     namespace: &str,
     name: &str,
     run: &RunId,
-    version: u64,
+    version: Option<u64>,
     status: &Value,
 ) -> TransactionOperation {
+    let mut metadata = json!({"uid": run.uid()});
+    if let Some(version) = version {
+        metadata["resourceVersion"] = version.to_string().into();
+    }
     TransactionOperation {
         target: TransactionTarget {
             api_version: API_VERSION.to_owned(),
@@ -151,9 +160,6 @@ pub(crate) fn status_patch(
         },
         subresource: Some("status".to_owned()),
         verb: TransactionVerb::Patch,
-        body: json!({
-            "metadata": {"uid": run.uid(), "resourceVersion": version.to_string()},
-            "status": status,
-        }),
+        body: json!({"metadata": metadata, "status": status}),
     }
 }

@@ -58,6 +58,7 @@ impl TaskManager {
                 if entry.observe(observed) {
                     self.extend_run(observed, effects);
                     self.update_pod(observed, effects);
+                    self.update_pilot(observed, now_ms, effects);
                     self.reconcile(observed, now_ms, effects);
                 }
             }
@@ -83,6 +84,7 @@ impl TaskManager {
             return;
         }
         (entry.is_abandoned, entry.is_deleted_pod, entry.gc_at_ms) = (false, false, None);
+        self.unsorted.remove(id);
         if matches!(entry.run, RunState::Reported { .. }) {
             // The servers had stored the run's terminal status, but lost it in a restore from a
             // snapshot.
@@ -192,9 +194,7 @@ impl TaskManager {
         for id in self.runs_of(uid) {
             if let Some(entry) = self.runs.get_mut(&id) {
                 entry.is_deleted_pod = entry.is_pod();
-                if entry.gc_at_ms.is_some() {
-                    self.schedule_gc(&id, now_ms);
-                }
+                self.unsorted.insert(id.clone());
             }
             self.abandon(&id, now_ms, effects);
         }

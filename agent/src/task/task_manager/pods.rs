@@ -18,10 +18,13 @@ impl TaskManager {
         entry.is_some_and(|entry| entry.spec.container_spec.is_some())
     }
 
-    /// Starts the run's worker. A Pod's spec, or a time limit, may have changed since the checkpoint.
+    /// Starts the run's worker. A Pod's spec, a time limit or a pilot's ranges may have changed since
+    /// the checkpoint.
     pub(super) fn manage_containers(&self, id: &RunId, effects: &mut Vec<Effect>) {
         effects.push(Effect::ManageContainers(id.clone()));
-        let may_change = |spec: &RunSpec| spec.pod().is_some() || spec.run_max_ms().is_some();
+        let may_change = |spec: &RunSpec| {
+            spec.pod().is_some() || spec.run_max_ms().is_some() || spec.pilot.is_some()
+        };
         if let Some(entry) = self.runs.get(id).filter(|entry| may_change(&entry.spec)) {
             let spec = Box::new(entry.spec.clone());
             effects.push(Effect::UpdateSpec(id.clone(), spec));

@@ -134,6 +134,34 @@ fn the_files_of_a_run_are_a_result_until_its_task_is_deleted() {
 }
 
 #[test]
+fn the_run_of_a_deleted_task_stays_until_the_servers_say_whether_it_has_rows() {
+    let id = RunId::new("u", 0).unwrap();
+    for (answer, removal) in [
+        (Event::HasNoRows(id.clone()), "remove 0"),
+        (Event::Kept(id.clone()), ""),
+    ] {
+        let mut fixture = ManagerFixture::running();
+        fixture.run(0, RunEvent::Ended(exited(0)));
+        fixture.report(13);
+        let manager = &mut fixture.manager;
+        manager.handle(answer.clone(), fixture.now_ms);
+        assert_eq!(manager.deleted_runs(None), [], "its task exists");
+
+        manager.handle(Event::Deleted("u".to_owned()), fixture.now_ms);
+        fixture.now_ms += 24 * 3_600_000;
+        assert_eq!(manager.handle(Event::Tick, fixture.now_ms), []);
+        assert_eq!(manager.file_owners()[&id].stage, RunStage::Ended);
+        assert_eq!(manager.deleted_runs(None)[0].1.live_version, 10);
+        assert_eq!(manager.deleted_runs(Some(&id)), []);
+
+        fixture.handle(answer);
+        fixture.now_ms += 60_000;
+        assert_eq!(fixture.handle(Event::Tick), removal);
+        assert_eq!(fixture.manager.known_runs(), []);
+    }
+}
+
+#[test]
 fn a_removal_after_the_end_is_reported_until_it_is_stored() {
     let mut fixture = ManagerFixture::running();
     fixture.run(0, RunEvent::Ended(exited(0)));

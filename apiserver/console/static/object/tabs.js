@@ -92,8 +92,9 @@ function related({ type, object }) {
     case "daemonsets.apps":
     case "replicasets.apps":
     case "replicationcontrollers":
-    case "jobs.batch":
       return [["Pods", { owner }]];
+    case "jobs.batch":
+      return [[object.spec?.managedBy === "stoa.dev/array" ? "Tasks" : "Pods", { owner }]];
     case "cronjobs.batch":
       return [["Jobs", { owner }]];
     case "services":

@@ -133,6 +133,7 @@ fn subresources(spec: &CrdSpec, version: &CrdVersionSpec) -> Subresources {
     });
     let extra = match (&*spec.group, &*spec.names.kind) {
         (GROUP, "Offer") => vec!["accept", "decline"],
+        (GROUP, "RunHistory") => vec!["log"],
         (GROUP, "Task") => {
             let streams = STREAM_SUBRESOURCES.iter().map(|stream| stream.name);
             let sessions = SESSION_SUBRESOURCES.iter().copied();

@@ -17,6 +17,8 @@ pub(crate) mod scopes;
 
 pub mod stored_bytes;
 
+pub(crate) mod task_rows;
+
 mod usage;
 
 mod usage_by_key;
@@ -40,14 +42,13 @@ use objects::{keys, metadata, object, partial, partial_structs};
 use scopes::QuotaScopes;
 use serde_json::{Value, json};
 use store::{KvItem, StoreView};
-use usage::stored_usage;
 
 use super::limits::Amounts;
 use crate::staged_txn::StagedTxn;
 
 pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
-pub(crate) use usage::status;
 pub use usage::{QuotaUsageCache, recount};
+pub(crate) use usage::{pilot_priority_class, status};
 
 const SERVICES: &str = "services";
 
@@ -89,7 +90,7 @@ pub(crate) struct QuotaChange<'a> {
     pub old: Option<&'a Value>,
     /// The object as it will be stored.
     pub new: &'a Value,
-    /// For the task of a Pod, the Pod's priority class.
+    /// For the task of a Pod, or a pilot: the priority class of the Pod, or of the array's template.
     pub priority_class: Option<&'a str>,
 }
 
@@ -205,12 +206,11 @@ pub(crate) fn charge_launch(
         plan,
         namespace,
         class: NewWorkClass::Run,
-        job: None,
     };
     charge(staged, &change, &work)
 }
 
-/// Like [`apply_charges`], after other work has given way.
+/// Like [`apply_charges`], after ended work has given way.
 fn charge_full_quota(
     staged: &mut StagedTxn,
     key: &Bytes,
@@ -229,11 +229,9 @@ fn charge_full_quota(
     let mut excused = Vec::new();
     loop {
         let quota = current(staged);
-        // A waiting Pod that gives way also frees a place in the counts, so those come last.
         let next = exceeded_limits(&quota, wanted)
             .into_iter()
-            .filter(|entry| !excused.contains(&entry.name))
-            .min_by_key(|entry| !entry.measure.is_of_tasks());
+            .find(|entry| !excused.contains(&entry.name));
         let Some(entry) = next else {
             return apply_charges(&quota, wanted, &excused);
         };

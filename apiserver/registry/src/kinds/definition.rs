@@ -252,6 +252,7 @@ mod tests {
                 "PodNetwork",
                 "PodBlock",
                 "PeerSet",
+                "RunHistory",
                 "Throttle",
                 "IngressParameters",
             ];

@@ -47,6 +47,9 @@ pub(super) const POD: ResourceStrategy = ResourceStrategy {
 /// The name and the handler of the RuntimeClass whose containers are host processes.
 pub const PROCESS_RUNTIME: &str = "process";
 
+/// The label by which a Pod names its PodGroup.
+pub(crate) const POD_GROUP_LABEL: &str = "scheduling.x-k8s.io/pod-group";
+
 /// The `schedulerName` that stands for Stoa's own scheduler.
 pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
 

@@ -13,6 +13,7 @@ pub(crate) mod process;
 pub(crate) mod queue_time;
 
 mod earlier_runs;
+mod pilot;
 
 use manifests::kinds::{GROUP, Task, TaskStatus};
 use manifests::lifecycle::{TaskEvent, TaskState, next_state};
@@ -111,6 +112,7 @@ fn guard_binding(
             causes.push(StatusCause::forbidden(field.path(), text));
         }
     }
+    causes.extend(pilot::user_write_cause(object, old));
     resource.reject_invalid(object, causes)
 }
 
@@ -131,9 +133,15 @@ fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result
 }
 
 fn check_report(object: &Value, old: &Value) -> Vec<StatusCause> {
+    let has_progress = field!(Task, status?.pilot?).differs(old, object);
     let [old, new] = [old, object].map(|task| TaskFields::of(task).status);
     let before = old.state;
     let after = new.state;
+    // A report of progress has no resourceVersion. One that is late must not replace the last rows.
+    if before.is_terminal() && has_progress {
+        let text = "may not be changed after the pilot has ended";
+        return vec![StatusCause::forbidden("status.pilot", text)];
+    }
     // The agent mounts what this field names.
     if !new.process.claims.is_null() && new.process.claims != old.process.claims {
         return vec![StatusCause::forbidden(

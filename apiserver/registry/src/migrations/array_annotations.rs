@@ -4,7 +4,6 @@
 //! Job is in its template, because new Pods must get it too.
 
 use bytes::Bytes;
-use manifests::workload::ARRAY_ANNOTATION;
 use objects::metadata;
 use objects::status::StatusError;
 use serde_json::Value;
@@ -13,6 +12,9 @@ use super::{Step, edit, keys_of};
 use crate::kinds::pod::pair::task_key;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
+
+/// What marks the Pods of an array for release 0.5.0, whose servers may still run beside this one.
+pub(super) const ARRAY_ANNOTATION: &str = "stoa.dev/array";
 
 pub(super) const STEP: Step = Step {
     name: "the annotations of arrays",
@@ -68,7 +70,6 @@ fn record_time_limit(task: &mut Value) -> Option<()> {
 
 #[cfg(test)]
 mod tests {
-    use manifests::workload::is_array;
     use serde_json::json;
 
     use super::*;
@@ -97,8 +98,9 @@ mod tests {
                 "spec": {"backoffLimitPerIndex": 0, "template": template},
             })]);
             store.migrate(&STEP);
-            let job = serde_json::from_value(store.get("Job", "n", "j")).unwrap();
-            assert_eq!(is_array(&job), expected, "{container} {annotations}");
+            let job = store.get("Job", "n", "j");
+            let found = &job["spec"]["template"]["metadata"]["annotations"][ARRAY_ANNOTATION];
+            assert_eq!(found == "true", expected, "{container} {annotations}");
         }
     }
 
@@ -125,7 +127,6 @@ mod tests {
         store.migrate(&STEP);
 
         let task = store.get("Task", "n", "p");
-        assert_eq!(task["spec"]["pod"]["array"], true);
         let process = &task["status"]["process"];
         assert_eq!(process["maxRunTime"], task["spec"]["pod"]["activeDeadline"]);
         assert_eq!(process["digest"], "u");

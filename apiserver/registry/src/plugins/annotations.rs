@@ -9,7 +9,7 @@ use manifests::kinds::submitter::RUN_AS_ANNOTATION;
 use manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use manifests::workload::{
-    ARRAY_ANNOTATION, INDEXES_ANNOTATION, JobCancellation, PEERS_ANNOTATION, RERUN_ANNOTATION,
+    INDEXES_ANNOTATION, JobCancellation, PEERS_ANNOTATION, RERUN_ANNOTATION,
 };
 use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use objects::status::StatusError;
@@ -30,7 +30,6 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         | PodAnnotations::HOST_PORTS
         | PodGang::NAME_ANNOTATION
         | PodGang::SIZE_ANNOTATION
-        | ARRAY_ANNOTATION
         | PEERS_ANNOTATION
         | Submission::ANNOTATION
         | GpuSelector::MODEL_ANNOTATION

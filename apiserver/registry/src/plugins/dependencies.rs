@@ -196,7 +196,11 @@ fn job_causes(job: &Value, parents: &[Dependency]) -> Vec<StatusCause> {
     let errors = job_dependency_errors(job).into_iter();
     let mut causes: Vec<StatusCause> = errors.map(StatusCause::from).collect();
     let manager = job["spec"]["managedBy"].as_str();
-    if manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
+    let own = [
+        "kubernetes.io/job-controller",
+        manifests::workload::ARRAY_MANAGER,
+    ];
+    if manager.is_some_and(|manager| !own.contains(&manager))
         && parents.iter().any(|dependency| !dependency.is_optional)
     {
         let text = "another controller would start the Job without waiting for its parents";

@@ -45,22 +45,27 @@ static TOKEN_VOLUME: LazyLock<Volume> = LazyLock::new(|| {
 pub(crate) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let staged = &*request.staged;
     let namespace = request.namespace();
-    let result = request.object.edit(|pod: &mut Pod| {
-        // The Pods of a workload get the same volume, so that their specs are equal.
-        let mut owners = pod.metadata.owner_references.iter().flatten();
-        let controller = owners.find(|owner| owner.controller == Some(true));
-        let uid = controller
-            .map(|owner| &owner.uid)
-            .or(pod.metadata.uid.as_ref());
-        let uid = uid.map_or("", String::as_str);
-        let spec = pod.spec.get_or_insert_default();
-        limit_defaults(staged, namespace, spec);
-        pod::default_tolerations(spec);
-        service_account(staged, (namespace, uid), spec)?;
-        priority(staged, spec)?;
-        runtime_class(staged, spec)
-    })?;
+    let result = request
+        .object
+        .edit(|pod: &mut Pod| complete(staged, namespace, pod))?;
     result.map_err(|text| request.forbidden(&text))
+}
+
+/// Adds to a new Pod what other objects decide. Returns why it is forbidden, if it is.
+pub(super) fn complete(staged: &StagedTxn, namespace: &str, pod: &mut Pod) -> Result<(), String> {
+    // The Pods of a workload get the same volume, so that their specs are equal.
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    let controller = owners.find(|owner| owner.controller == Some(true));
+    let uid = controller
+        .map(|owner| &owner.uid)
+        .or(pod.metadata.uid.as_ref());
+    let uid = uid.map_or("", String::as_str);
+    let spec = pod.spec.get_or_insert_default();
+    limit_defaults(staged, namespace, spec);
+    pod::default_tolerations(spec);
+    service_account(staged, (namespace, uid), spec)?;
+    priority(staged, spec)?;
+    runtime_class(staged, spec)
 }
 
 /// Checks a Pod whose containers are new or have changed against the writer's permissions, the
@@ -151,7 +156,11 @@ fn limit_defaults(staged: &StagedTxn, namespace: &str, spec: &mut PodSpec) {
     }
 }
 
-fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec<String> {
+pub(super) fn limit_violations(
+    staged: &StagedTxn,
+    namespace: &str,
+    spec: &TaskSpec,
+) -> Vec<String> {
     let items = limits::items_of(staged, namespace, limits::CONTAINER);
     let mut problems = limit_range::container_violations(&items, spec);
     let mut total = limits::amounts_of(&sizes::limits(spec));

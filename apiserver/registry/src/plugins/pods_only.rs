@@ -10,12 +10,20 @@ use objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::{AdmissionAttributes, host_permissions, pool_access, security};
+use crate::staged_txn::StagedTxn;
 use crate::task_fields::is_pod_task;
 
 pub(super) const LABEL: &str = "stoa.dev/pods-only";
 
 fn label(namespace: &Value) -> Option<&str> {
     namespace["metadata"]["labels"][LABEL].as_str()
+}
+
+/// Whether the namespace with this name runs only Pods.
+pub(crate) fn applies_to(staged: &mut StagedTxn, name: &str) -> bool {
+    let namespace = staged.read(&keys::object("", "namespaces", None, name));
+    // Fails closed: only `false` opens a namespace that has the label.
+    namespace.is_some_and(|namespace| !matches!(label(&namespace), None | Some("false")))
 }
 
 /// Rejects a Task or a TaskGroup that has a new or changed process.
@@ -25,11 +33,7 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         return Ok(());
     }
     let name = request.namespace();
-    let namespace = request
-        .staged
-        .read(&keys::object("", "namespaces", None, name));
-    // Fails closed: only `false` opens a namespace that has the label.
-    if namespace.is_none_or(|namespace| matches!(label(&namespace), None | Some("false"))) {
+    if !applies_to(request.staged, name) {
         return Ok(());
     }
     // What was there before the label can still be stopped, resized and deleted.

@@ -2,7 +2,6 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::{GROUP, Task};
-use objects::keys;
 use objects::status::{StatusCause, StatusError};
 use serde_json::json;
 
@@ -32,13 +31,14 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
     {
         return Ok(());
     }
+    let priority_class = pilot_priority_class(request);
     let change = QuotaChange {
         group: &resource.group,
         plural: &resource.plural,
         namespace: request.namespace(),
         old: request.old,
         new: &request.object,
-        priority_class: None,
+        priority_class: priority_class.as_deref(),
     };
     let work = new_work(request)?;
     work.announce(&change);
@@ -57,6 +57,16 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
     charged.map_err(|text| request.forbidden(&text))
 }
 
+fn pilot_priority_class(request: &AdmissionAttributes<'_>) -> Option<String> {
+    if !request.write.is_task() {
+        return None;
+    }
+    // No file has a pilot.
+    #[cfg(test)]
+    let _reads = crate::testing::UnorderedReads::enter();
+    quota::pilot_priority_class(request.staged.view(), request.namespace(), &request.object)
+}
+
 /// Marks a refusal as one that says nothing against the task, so that its framework may launch it again.
 fn namespace_full(failure: StatusError) -> StatusError {
     let cause = StatusCause {
@@ -65,6 +75,19 @@ fn namespace_full(failure: StatusError) -> StatusError {
         field: String::new(),
     };
     failure.with_causes(vec![cause])
+}
+
+/// Checks that a new Task states the resources that its namespace's quotas count, and charges nothing.
+pub(crate) fn check_specified(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let change = QuotaChange {
+        group: GROUP,
+        plural: "tasks",
+        namespace: request.namespace(),
+        old: None,
+        new: &request.object,
+        priority_class: None,
+    };
+    quota::check_specified(request.staged, &change).map_err(|text| request.forbidden(&text))
 }
 
 /// Checks that the Reservations of a namespace hold no more than its tasks may request.
@@ -110,7 +133,6 @@ fn new_work<'a>(request: &AdmissionAttributes<'a>) -> Result<NewWork<'a>, Status
         plan: &context.displacement,
         namespace: request.namespace(),
         class: NewWorkClass::Run,
-        job: None,
     };
     // An update, such as a rollout or a rerun, adds no object to the history.
     if request.old.is_some() {
@@ -119,9 +141,6 @@ fn new_work<'a>(request: &AdmissionAttributes<'a>) -> Result<NewWork<'a>, Status
 
     if request.write.is_pod() {
         let pod = request.object.typed::<Pod>()?;
-        let mut owners = pod.metadata.owner_references.iter().flatten();
-        let job = owners.find(|owner| owner.kind == "Job");
-        work.job = job.map(|job| keys::object("batch", "jobs", Some(work.namespace), &job.name));
         if pod
             .spec
             .as_ref()

@@ -7,7 +7,7 @@ use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::pool::DEFAULT_POOL;
 use manifests::kinds::{
-    Framework, GROUP, GroupMember, ResourcePool, Task, TaskGroup, TaskGroupSpec, TaskSpec,
+    Framework, GROUP, GroupMember, ResourcePool, RunTime, Task, TaskGroup, TaskGroupSpec, TaskSpec,
 };
 use objects::keys;
 use objects::status::{StatusCause, StatusError};
@@ -87,7 +87,8 @@ pub(crate) fn check_raised_template(
     resource.reject_invalid(&request.object, Vec::from_iter(cause))
 }
 
-fn pod_cause(
+/// Returns the error of a Pod whose deadline exceeds its pool's maximum. `path` is that of its spec.
+pub(crate) fn pod_cause(
     staged: &mut StagedTxn,
     namespace: &str,
     pod: &Pod,
@@ -98,14 +99,39 @@ fn pod_cause(
         .as_ref()
         .filter(|spec| other_scheduler(spec).is_none())?;
     let limit = Span::from_secs(spec.active_deadline_seconds?.unsigned_abs());
+    let pool = pool_of_pod(staged, namespace, pod);
+    let field = format!("{path}.activeDeadlineSeconds");
+    cause(staged, &pool, (field, limit))
+}
+
+/// Returns the pool of a Pod that Stoa schedules.
+pub(crate) fn pool_of_pod(staged: &mut StagedTxn, namespace: &str, pod: &Pod) -> String {
     let pool = PodAnnotations::of(pod).pool;
     let pool = pool.or_else(|| pool_access::default_pool(staged, namespace));
-    let field = format!("{path}.activeDeadlineSeconds");
-    cause(
-        staged,
-        pool.as_deref().unwrap_or(DEFAULT_POOL),
-        (field, limit),
-    )
+    pool.unwrap_or_else(|| DEFAULT_POOL.to_owned())
+}
+
+/// Returns the time limit of an index whose Job's deadline replaces a shorter default of its pool.
+pub(super) fn limit_under_job_deadline(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    pod: &Pod,
+    deadline: Span,
+) -> Option<Span> {
+    // The pool is not known until the scheduler has chosen it.
+    if pod.spec.as_ref().and_then(other_scheduler).is_some() {
+        return None;
+    }
+    let pool = pool_of_pod(staged, namespace, pod);
+    let levels = pool_access::lineage(&pool).filter_map(|name| {
+        let key = keys::object(GROUP, "resourcepools", None, name);
+        staged.peek::<ResourcePool>(&key)?.spec.run_time
+    });
+    let limits = levels.reduce(RunTime::within)?;
+    if deadline <= limits.default? {
+        return None;
+    }
+    limits.for_job(Some(deadline)).imposed(None, false)
 }
 
 /// Warns if the pool's maximum stops the Pods of a workload earlier than its spec suggests.

@@ -9,6 +9,7 @@ use super::{AdmissionAttributes, submitter};
 use crate::field::field;
 use crate::kinds::pod::task::PodAnnotations;
 use crate::kinds::task::specs;
+use crate::task_fields::is_pilot;
 
 /// The fields of a Pod in which an update can start other code.
 const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
@@ -16,7 +17,8 @@ const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralCo
 /// Checks a Task, or each member of a TaskGroup.
 pub(crate) fn check_tasks(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     // The controllers copy a group's entries, which this step has checked.
-    if request.context.user.is_system() || !request.is_enforced() {
+    let is_copied = request.context.user.is_system() && !is_pilot(&request.object);
+    if is_copied || !request.is_enforced() {
         return Ok(());
     }
     for spec in specs::all(&request.write.resource, &request.object, request.old) {

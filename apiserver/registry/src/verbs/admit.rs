@@ -4,6 +4,7 @@
 //! Each step declares the resources that it reads, and `stoa apply` orders a file by them. In this
 //! crate's tests, a plugin that reads any other resource panics.
 
+mod array;
 mod dynamic;
 mod step;
 
@@ -161,6 +162,15 @@ const CHAIN: &[AdmissionStep] = &[
     step(ANY, All, workload::admit)
         .reads(&[RUNTIME_CLASSES])
         .when(workload::is_workload),
+    step(&[("batch", "jobs")], Object, array::check).reads(&[
+        LIMIT_RANGES,
+        ACCOUNTS,
+        id_of::<PriorityClass>(),
+        RUNTIME_CLASSES,
+        FRAMEWORKS,
+        POOLS,
+        QUOTAS,
+    ]),
     step(&[PODS], All, pod::validate).reads(&[TASKS, RUNTIME_CLASSES, LIMIT_RANGES]),
     step(&[TASKS], Object, limit_range::check).reads(&[LIMIT_RANGES]),
     step(&[CLAIMS], Object, storage::check_request).reads(&[STORAGE_CLASSES, LIMIT_RANGES]),
@@ -357,6 +367,8 @@ fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     resource.reject_invalid(&request.object, causes)
 }
 
+#[cfg(test)]
+mod array_tests;
 #[cfg(test)]
 pub(crate) mod fixture;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, fields, pod_copy, size, validation, versions};
+use super::{PlannedResult, fields, pilot, pod_copy, size, validation, versions};
 use crate::draft::DraftObject;
 use crate::draft::pod_template::AdmittedPodTemplate;
 use crate::kinds::{self, ObjectChange};
@@ -55,8 +55,9 @@ pub(crate) fn prepare(
     if !resource.serves("create") || !resource.serves("get") {
         return Err(write.not_allowed("create"));
     }
-    let (mut object, warnings) =
-        validation::decode(resource, write.input.clone(), write.validation)?;
+    let mut input = write.input.clone();
+    pilot::complete(staged, write, context, &mut input.value)?;
+    let (mut object, warnings) = validation::decode(resource, input, write.validation)?;
     size::check(&object, None, context)?;
     set_name_and_namespace(write, &mut object)?;
     let has_version = !metadata::text(&object, "resourceVersion").is_empty();

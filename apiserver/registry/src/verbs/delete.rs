@@ -48,6 +48,9 @@ pub fn run(
         return Ok(PlannedResult::stored(write, 200, write.key(), warnings));
     }
     let result = mark_or_remove(staged, write, options, &old, context)?;
+    if options.keep_rows {
+        paired::displaced::keep_rows(staged, write, &old, context)?;
+    }
     Ok(PlannedResult { warnings, ..result })
 }
 

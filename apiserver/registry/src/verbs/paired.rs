@@ -27,7 +27,7 @@ pub mod attachment;
 
 pub mod derived;
 
-mod displaced;
+pub(super) mod displaced;
 
 use std::collections::{BTreeMap, BTreeSet};
 

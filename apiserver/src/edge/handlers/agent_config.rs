@@ -1,8 +1,10 @@
 //! `POST …/agents/NAME/config` gives an agent the ConfigMaps, Secrets and submitters' variables that
-//! its tasks reference, and nothing else.
+//! its tasks reference, and the scripts of its pilots, and nothing else.
 //!
 //! One request covers many tasks. Each task's version is a hash of the objects' revisions, so the
 //! server reads and decrypts only what has changed.
+
+mod pilot;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,13 +15,15 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use k8s_openapi::api::batch::v1::Job;
 use kube::core::PartialObjectMeta;
 use manifests::kinds::agent_group::is_borrowed;
 use manifests::kinds::submission::SealedVariables;
-use manifests::kinds::{Agent, GROUP, TaskSpec};
+use manifests::kinds::{Agent, GROUP, PilotSpec, TaskSpec};
 use manifests::references::TaskReferences;
 use manifests::wire::{
-    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
+    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, PILOT_SCRIPTS, TaskConfigResult,
+    config_key,
 };
 use manifests::workload::JOB_NAME_LABEL;
 use objects::status::StatusError;
@@ -161,13 +165,47 @@ impl ConfigResponseBuilder<'_> {
         if !self.add(&requested.namespace, &wanted) {
             return TaskConfigResult::TooMuch;
         }
-        if let Some(sealed) = spec.sealed_variables() {
+        if let Some(pilot) = &spec.pilot {
+            self.add_pilot_submission(requested, pilot, &annotations);
+        } else if let Some(sealed) = spec.sealed_variables() {
             self.add_variables(&requested.namespace, sealed, labels.get(JOB_NAME_LABEL));
         }
         TaskConfigResult::Changed {
             version,
             labels,
             annotations,
+        }
+    }
+
+    /// Adds a pilot's script and variables, which its array stores once for all pilots.
+    fn add_pilot_submission(
+        &mut self,
+        requested: &ConfigTask,
+        pilot: &PilotSpec,
+        annotations: &BTreeMap<String, String>,
+    ) {
+        let namespace = requested.namespace.as_str();
+        let item = self
+            .view
+            .get(&keys::object("batch", "jobs", Some(namespace), &pilot.job));
+        let job = item.and_then(|item| object::decode_as::<Job>(&item.value));
+        let job =
+            job.filter(|job| registry::plugins::pilot::has_admitted_submission(job, annotations));
+        let Some(submission) = job.and_then(|job| pilot::complete_submission(pilot, &job)) else {
+            return;
+        };
+
+        if let Some(sealed) = &submission.variables {
+            self.add_variables(namespace, sealed, None);
+        }
+        if let Some(script) = submission.script {
+            self.bytes += script.text.len();
+            let data = ConfigData {
+                text: BTreeMap::from([("script".to_owned(), script.text)]),
+                ..ConfigData::default()
+            };
+            let key = config_key(PILOT_SCRIPTS, namespace, &requested.uid);
+            self.objects.insert(key, data);
         }
     }
 

@@ -257,8 +257,18 @@ fn agent_path(
     params: &Params,
 ) -> Result<String, StatusError> {
     let run = run_path(task, params)?;
-    let passed = subresource.parameters.iter();
-    let passed = passed.filter_map(|key| {
+    let mut query = passed_query(subresource.parameters, params)?;
+    if params.flag("previous") && is_pod_task(task) {
+        query += "&previous=true";
+    }
+    let name = subresource.name;
+    let query = query.trim_start_matches('&');
+    Ok(format!("{run}/{name}?{query}"))
+}
+
+/// Returns `&KEY=VALUE` for each of these parameters that the request has.
+pub(super) fn passed_query(keys: &[&str], params: &Params) -> Result<String, StatusError> {
+    let passed = keys.iter().filter_map(|key| {
         let value = params.other(key)?;
         let flag = if params.flag(key) { "true" } else { "false" };
         Some((
@@ -270,7 +280,7 @@ fn agent_path(
             },
         ))
     });
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-:.+".contains(&b);
+    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-:.+,".contains(&b);
     let mut query = String::new();
     for (key, value) in passed {
         if !value.bytes().all(plain) {
@@ -281,12 +291,7 @@ fn agent_path(
         // A plus sign would be read as a space.
         query += &format!("&{key}={}", value.replace('+', "%2B"));
     }
-    if params.flag("previous") && is_pod_task(task) {
-        query += "&previous=true";
-    }
-    let name = subresource.name;
-    let query = query.trim_start_matches('&');
-    Ok(format!("{run}/{name}?{query}"))
+    Ok(query)
 }
 
 pub(crate) fn str_at<'a>(object: &'a Value, path: &str) -> Option<&'a str> {

@@ -12,8 +12,8 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use manifests::kinds::GROUP;
-use manifests::kinds::submitter::is_account_name;
+use manifests::codec;
+use manifests::kinds::{GROUP, Task};
 use objects::params::Params;
 use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
@@ -92,49 +92,41 @@ pub(super) async fn admit(
     task: &Value,
     (subresource, options): (&str, Value),
 ) -> Result<(), StatusError> {
-    check_account(context, info, task)?;
+    let typed = Box::new(codec::from_value::<Task>(task).map_err(StatusError::internal)?);
+    check_users(context, info, typed.private_to())?;
     if !is_pod_task(task) {
         return Ok(());
     }
+    let name = info.path.name.as_deref().unwrap_or_default();
+    admit_for_pod(context, info, name, (subresource, options)).await
+}
+
+/// Runs the admission of a subresource of the Pod with this name.
+pub(super) async fn admit_for_pod(
+    context: &ApiContext,
+    info: &RequestInfo,
+    name: &str,
+    (subresource, options): (&str, Value),
+) -> Result<(), StatusError> {
     let admitted = context.engine.admit_connect(UnstoredRequest {
         user: &info.user,
         plural: "pods",
         namespace: info.path.namespace.as_deref(),
-        name: info.path.name.as_deref().unwrap_or_default(),
+        name,
         subresource,
         object: options,
     });
     Box::pin(admitted).await
 }
 
-/// Rejects another user, who would act with the account of the task's submitter or see her variables. After
-/// an edit, the run may still have the earlier submitter's.
-fn check_account(
+/// Rejects another user than those of [`Task::private_to`], who would act with the account of the
+/// task's submitter or see her variables.
+pub(super) fn check_users<'a>(
     context: &ApiContext,
     info: &RequestInfo,
-    task: &Value,
+    mut users: impl Iterator<Item = (&'static str, &'a str)>,
 ) -> Result<(), StatusError> {
-    let of_run = agent_proxy::str_at(task, "/status/process/account");
-    let is_confined = of_run.is_some() || task["spec"]["namespaceUser"] == true;
-    let of_spec = agent_proxy::str_at(task, "/spec/submitter")
-        .filter(|user| is_confined && is_account_name(user));
-    let owners = [
-        ("runs as the account", of_run),
-        ("runs as the account", of_spec),
-        (
-            "has the variables",
-            agent_proxy::str_at(task, "/status/process/variablesOf"),
-        ),
-        (
-            "has the variables",
-            agent_proxy::str_at(task, "/spec/submission/variables/user"),
-        ),
-    ];
-    let Some((relation, account)) = owners
-        .into_iter()
-        .filter_map(|(relation, user)| Some((relation, user?)))
-        .find(|(_, user)| *user != info.user.name)
-    else {
+    let Some((relation, account)) = users.find(|(_, user)| *user != info.user.name) else {
         return Ok(());
     };
     let any_user = RequestAttributes {

@@ -17,7 +17,7 @@ use objects::{discovery, keys};
 use registry::authorize::agent_name;
 
 use super::{
-    agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews,
+    agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews, run_history,
     sandbox_files, scores, stoa_routes, view, watch,
 };
 use crate::ambient;
@@ -159,6 +159,13 @@ fn substitute_permission(path: &ResourcePath, attributes: &mut RequestAttributes
     }
     if sandbox_files::page(path).is_some() {
         (attributes.verb, attributes.subresource) = ("create".to_owned(), "exec".to_owned());
+    }
+    if run_history::part(path) == Some(run_history::RowPart::Archive) {
+        attributes.verb = "create".to_owned();
+        attributes.resource = "tasks".to_owned();
+        attributes.subresource = "exec".to_owned();
+        // The permission for one Task does not cover a history of the same name.
+        attributes.name.clear();
     }
     if claim_transfer::direction(path).is_some() {
         attributes.resource = "pods".to_owned();

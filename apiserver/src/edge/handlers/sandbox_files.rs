@@ -7,9 +7,10 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, header};
+use hyper::body::Incoming;
 use objects::params::Params;
 use objects::status::{GroupResource, StatusError};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, exec};
@@ -36,9 +37,8 @@ pub(super) async fn handle(
     if info.verb != "get" {
         return Err(StatusError::method_not_allowed(&resource, info.verb));
     }
-    let name = info.path.name.as_deref().unwrap_or_default();
-    let file = info.params.other("path").unwrap_or_default();
-    let file = format!("/{}", file.trim_start_matches('/'));
+    let name = &info.path.name.clone().unwrap_or_default();
+    let file = requested_path(&info.params);
     let query = agent_query(page, &file, &info.params)?;
     let task = agent_proxy::get_task(context, &info, name).await?;
     if let Some(executor) = agent_proxy::str_at(&task, "/spec/executor") {
@@ -46,28 +46,51 @@ pub(super) async fn handle(
             "task \"{name}\" runs in a custom executor: its files are in the sandbox of task \"{executor}\""
         )));
     }
-    let command = match page {
-        "browse" => vec!["ls", &file],
-        "archive" => vec!["tar", "cf", "-", &file],
-        _ => vec!["cat", &file],
-    };
-    let options = json!({
-        "kind": "PodExecOptions", "container": "", "command": command,
-        "stdin": false, "stdout": true, "stderr": false, "tty": false,
-    });
+    let options = exec_options(page, &file);
     exec::admit(context, &info, &task, ("exec", options)).await?;
     let agent = agent_proxy::task_agent(&task, name)?;
     let run = agent_proxy::run_path(&task, &info.params)?;
     let path = format!("{run}/files/{page}?{query}");
     let response =
         agent_proxy::call_agent(context, &info, agent, (&path, &HeaderMap::new())).await?;
+    relay(context, info, name, &file, response).await
+}
+
+/// Returns the parameter `path`, with the sandbox at `/`.
+pub(super) fn requested_path(params: &Params) -> String {
+    let file = params.other("path").unwrap_or_default();
+    format!("/{}", file.trim_start_matches('/'))
+}
+
+/// Returns the exec that admission sees in place of a request for this page.
+pub(super) fn exec_options(page: &str, file: &str) -> Value {
+    let command = match page {
+        "browse" => vec!["ls", file],
+        "archive" => vec!["tar", "cf", "-", file],
+        _ => vec!["cat", file],
+    };
+    json!({
+        "kind": "PodExecOptions", "container": "", "command": command,
+        "stdin": false, "stdout": true, "stderr": false, "tty": false,
+    })
+}
+
+/// Streams an agent's response about a file of the task `name`.
+pub(super) async fn relay(
+    context: &ApiContext,
+    info: RequestInfo,
+    name: &str,
+    file: &str,
+    response: http::Response<Incoming>,
+) -> Result<Response, StatusError> {
+    let resource = GroupResource::new(&info.path.group, &format!("{}/files", info.path.resource));
     let (head, body) = response.into_parts();
     if !head.status.is_success() {
         let text = agent_proxy::error_text(body).await;
         return Err(match head.status.as_u16() {
             403 => StatusError::forbidden_text(format!("{file} leads out of the sandbox")),
-            404 => {
-                StatusError::not_found(&resource, &file).map_messages(|_| format!("{file}: {text}"))
+            404 | 410 => {
+                StatusError::not_found(&resource, file).map_messages(|_| format!("{file}: {text}"))
             }
             code => agent_proxy::agent_failure(code, "files", name, &text),
         });
@@ -82,13 +105,21 @@ pub(super) async fn handle(
     Ok(response::confidential(response))
 }
 
+/// Encodes all but letters, digits, `-` and `_`.
+pub(super) fn percent_encode(text: &str) -> String {
+    let encoded = text.bytes().map(|byte| {
+        if byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    });
+    encoded.collect()
+}
+
 /// Encodes the query again, so that the agent reads the path that was admitted.
 fn agent_query(page: &str, file: &str, params: &Params) -> Result<String, StatusError> {
-    let escaped = file.bytes().map(|byte| format!("%{byte:02X}"));
-    let mut query = format!(
-        "limit={ENTRIES_MAX}&path={}",
-        escaped.collect::<Vec<_>>().concat()
-    );
+    let mut query = format!("limit={ENTRIES_MAX}&path={}", percent_encode(file));
     for (key, value) in &params.others {
         match key.as_str() {
             "path" | "attempt" => {}

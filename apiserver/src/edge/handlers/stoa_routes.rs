@@ -21,9 +21,9 @@ use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, gpus, heartbeat,
-    image_archives, ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
-    pod_proxy, sandbox_files, saved_logs, scores, search, self_service, server_load, token_request,
-    top, usage_history, variables,
+    image_archives, ingress_secrets, inventory, join, kept_runs, manifest_review, mesos_access,
+    node_proxy, pod_proxy, run_history, sandbox_files, saved_logs, scores, search, self_service,
+    server_load, token_request, top, usage_history, variables,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -39,7 +39,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 33] = [
+pub const CLUSTER_ROUTES: [&str; 34] = [
     "transactions",
     "join",
     "jointokens",
@@ -63,6 +63,7 @@ pub const CLUSTER_ROUTES: [&str; 33] = [
     "imagearchives/chunk",
     "agents/heartbeat",
     "agents/inventory",
+    "agents/keptruns",
     "agents/logtails",
     "agents/token",
     "agents/line",
@@ -93,6 +94,7 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
         || agent_proxy::subresource(path).is_some()
         || exec::required_verb(path).is_some()
         || sandbox_files::page(path).is_some()
+        || run_history::part(path).is_some()
         || claim_transfer::direction(path).is_some()
         || usage::serves(path)
         || path.is_proxy()
@@ -139,6 +141,9 @@ pub(crate) async fn handle(
     }
     if let Some(direction) = claim_transfer::direction(path) {
         return Box::pin(claim_transfer::handle(context, info, direction, request)).await;
+    }
+    if let Some(part) = run_history::part(path) {
+        return Box::pin(run_history::handle(context, part, info, request)).await;
     }
     // Only tasks, Pods and Services are namespaced. A permission in a namespace must not grant access
     // to the other endpoints.
@@ -213,6 +218,7 @@ async fn handle_agent_route(
         ("create", Some(agent), Some("inventory")) => {
             inventory::handle(context, agent, request).await
         }
+        ("create", Some(_), Some("keptruns")) => kept_runs::handle(context, request).await,
         ("create", Some(agent), Some("logtails")) => {
             saved_logs::save(context, agent, request).await
         }

@@ -48,6 +48,7 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"mesos": {"task": {"name": "other"}}}),
         ),
         ("Task", "pod") => of_task(json!({"pod": {"uid": "u"}})),
+        ("Task", "pilot") => of_task(json!({"pilot": {"job": "j", "jobUid": "u"}})),
         ("Agent", "group") => ("agents", json!({}), json!({"group": {"name": "g"}})),
         ("AgentGroup", "borrowed") => (
             "agentgroups",

@@ -3,6 +3,7 @@
 //!
 //! The number of requests grows with the number of causes, not with the number of Pods.
 
+mod arrays;
 mod claim_binding;
 mod default_certificate;
 mod errors;
@@ -98,6 +99,10 @@ impl<'a> Diagnosis<'a> {
         self.now = now;
         if let Some(workload) = WorkloadView::read(object) {
             let mut findings = self.workload(&workload).await;
+            if workload.is_array() {
+                findings.extend(Box::pin(self.unsuccessful_rows(&workload)).await);
+                return Some(findings);
+            }
             if workload.kind == PodOwnerKind::Job {
                 findings.extend(Box::pin(self.stopped_runs(&workload)).await);
             }
@@ -149,6 +154,11 @@ impl<'a> Diagnosis<'a> {
     pub async fn causes(self, workload: &WorkloadView) -> Vec<Finding> {
         if workload.phase() == WorkloadPhase::Done && !workload.health(self.now).is_problem() {
             return workload::controller_notes(workload, Vec::new());
+        }
+        if workload.is_array() {
+            let pilots = Box::pin(self.pilot_causes(workload));
+            let (warnings, pilots) = tokio::join!(self.warnings(&workload.metadata), pilots);
+            return [workload::controller_notes(workload, warnings), pilots].concat();
         }
         let (warnings, pods) = tokio::join!(self.warnings(&workload.metadata), self.pods(workload));
         let mut findings = workload::controller_notes(workload, warnings);

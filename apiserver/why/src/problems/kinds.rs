@@ -82,8 +82,13 @@ impl ScannedGroupList {
 impl ScannedKind {
     fn can_have_problems(&self) -> bool {
         let has_verb = |verb: &str| self.verbs.iter().any(|supported| supported == verb);
-        // A Node repeats its Agent. Events and Offers expire.
-        let is_exempt = !self.is_custom() && matches!(&*self.plural, "nodes" | "events" | "offers");
+        // A Node repeats its Agent. Events and Offers expire. RunHistories are large, and have
+        // neither a status nor finalizers.
+        let is_exempt = !self.is_custom()
+            && matches!(
+                &*self.plural,
+                "nodes" | "events" | "offers" | "runhistories"
+            );
         has_verb("list") && has_verb("delete") && !is_exempt
     }
 

@@ -1,15 +1,18 @@
-//! Reads from the sandbox of a task that has ended. Its agent writes the archive.
+//! Reads from the sandbox of a task that has ended, or of an index. Its agent writes the archive.
 
 use std::io;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use http_body_util::BodyExt;
 use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::{RemovedFilesKind, Task};
 use tokio::sync::mpsc;
 
 use crate::cluster::{ClusterConnection, with_query};
+use crate::command::history;
+use crate::command::history::last_run::{self, LastRow};
 use crate::command::task_paths::{self, TaskPaths};
 use crate::exit::{CliError, CliResult};
 
@@ -35,6 +38,11 @@ pub(super) async fn open_archive(
         None => has_pod_ended(cluster, &paths.pod).await?,
     };
     if !has_ended {
+        if task.is_none()
+            && let Some(row) = last_run::of_displaced_task(cluster, name).await?
+        {
+            return open_row_archive(cluster, &row, path).await.map(Some);
+        }
         return Ok(None);
     }
     let outside = || CliError::new(format!("task {name} has ended, so {path} cannot be read"));
@@ -54,6 +62,28 @@ pub(super) async fn open_archive(
             cluster.to_cli_error(error)
         }
     })
+}
+
+/// Requests the archive of a path in the sandbox of an index's run, or of a displaced task.
+pub(super) async fn open_row_archive(
+    cluster: &ClusterConnection,
+    row: &LastRow,
+    path: &str,
+) -> CliResult<ArchiveBody> {
+    let outside = || CliError::new(format!("{path} is outside the run's sandbox"));
+    let hint = "give a path relative to $STOA_SANDBOX, or . for all of it";
+    let inner = in_sandbox(path).ok_or_else(|| outside().hint(hint))?;
+    let mut route = with_query("archive", &[("path", inner.trim_end_matches('/'))]);
+    if row.origin.source.is_pilot
+        && let Some(index) = row.run.index
+    {
+        route = format!("{route}&index={index}&run={}", row.run.run);
+    }
+
+    let response = Box::pin(history::open(cluster, &row.origin, &route)).await;
+    let response = response.map_err(|error| cluster.to_cli_error(error))?;
+    let body = response.into_body().into_data_stream();
+    Ok(body.map(|chunk| chunk.map_err(io::Error::other)).boxed())
 }
 
 /// Fails if the agent has removed files that the copy of `path` should have. The status is written after

@@ -1,11 +1,10 @@
-//! Follows the logs of an array or another Job, including those of runs that start later.
+//! Follows the logs of an ordinary Job, including those of runs that start later.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use client::ListWatchUpdate;
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
-use kube::ResourceExt;
 use manifests::kinds::Task;
 
 use super::job_runs::JobRuns;
@@ -24,11 +23,12 @@ struct LogQueue {
 }
 
 impl LogQueue {
-    fn add(&mut self, args: &Args, run: &Task, is_new: bool) {
-        if self.seen_runs.insert(run.name_any()) {
-            let logs = sources::of_run(args, run, self.needs_prefix).into_iter();
-            self.waiting
-                .extend(logs.map(|log| ContainerLog { is_new, ..log }));
+    /// Adds the logs of the runs that it has not seen.
+    fn add(&mut self, mut logs: Vec<ContainerLog>, is_new: bool) {
+        logs.retain(|log| !self.seen_runs.contains(&log.task));
+        for log in logs {
+            self.seen_runs.insert(log.task.clone());
+            self.waiting.push_back(ContainerLog { is_new, ..log });
         }
     }
 }
@@ -67,7 +67,7 @@ pub(super) async fn follow(cluster: &ClusterConnection, args: &Args, runs: &JobR
                 if let ListWatchUpdate::Item(object) = change? {
                     let task: Task = decode(&object)?;
                     if runs.is_started_run(&task) {
-                        queue.add(args, &task, true);
+                        queue.add(sources::of_run(args, &task, queue.needs_prefix), true);
                     }
                 }
             }
@@ -75,9 +75,8 @@ pub(super) async fn follow(cluster: &ClusterConnection, args: &Args, runs: &JobR
                 result?;
                 has_ended = true;
                 // The watch of the tasks may lag behind that of the Job.
-                for run in runs.started(cluster).await? {
-                    queue.add(args, &run, true);
-                }
+                let started = Box::pin(runs.started(cluster)).await?;
+                queue.add(sources::of_started(args, &started, queue.needs_prefix), true);
             }
             else => break,
         }
@@ -95,20 +94,17 @@ async fn initial_queue(
     runs: &JobRuns,
 ) -> CliResult<LogQueue> {
     let started = runs.started(cluster).await?;
-    if started.is_empty() {
-        let namespace = cluster.namespace_flag(&cluster.namespace);
-        output::note(&format!(
-            "Waiting for a run to start; see `stoa why {}{namespace}`",
-            runs.job
-        ));
+    if started.count() == 0 {
+        runs.note_waiting(cluster);
     }
     let mut queue = LogQueue {
-        needs_prefix: runs.has_several || started.len() > 1,
+        needs_prefix: runs.has_several || started.count() > 1,
         ..LogQueue::default()
     };
-    for run in &started {
-        queue.add(args, run, false);
-    }
+    queue.add(
+        sources::of_started(args, &started, queue.needs_prefix),
+        false,
+    );
 
     let logs = queue.waiting.make_contiguous();
     count_unfinished(args, logs)?;

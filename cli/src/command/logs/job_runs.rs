@@ -1,26 +1,32 @@
-//! Finds the runs of an array or another Job. They are read from its Tasks, which outlive their Pods.
+//! Finds the runs of an array or another Job. They are read from its Tasks and its history.
 
 use client::ListWatchUpdate;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::kinds::Task;
-use manifests::workload::{IndexSet, JOB_UID_LABEL};
+use manifests::kinds::run_history::RunHistory;
+use manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
 use serde_json::Value;
 
 use crate::cluster::{ClusterConnection, JSON, decode, with_query};
+use crate::command::history::{self, RowFilter, RunSet};
 use crate::command::pod_choice::has_started;
 use crate::command::task_paths::{self, TaskPaths};
 use crate::command::work;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::final_state::{StatusFinality, finality};
 use crate::follow::ChangeFeed;
+use crate::output;
 use crate::wait::blocked::is_confirmed;
 
 /// The Job that an argument names, and the indexes if it names some.
 #[derive(Debug)]
 pub(super) struct JobRuns {
     pub(super) job: WorkRef,
+    pub(super) is_array: bool,
+    /// The name of the first container of its template.
+    pub(super) container: Option<String>,
     /// `job/NAME` means one Pod, as in kubectl.
     pub(super) means_one_pod: bool,
     /// Whether it takes several runs even if none fails.
@@ -30,6 +36,19 @@ pub(super) struct JobRuns {
     argument: String,
     indexes: Option<IndexSet>,
     uid: String,
+}
+
+/// The runs of an ordinary Job, each kind by index and then by age.
+#[derive(Debug, Default)]
+pub(super) struct StartedRuns {
+    pub(super) tasks: Vec<Task>,
+    pub(super) displaced: RunSet,
+}
+
+impl StartedRuns {
+    pub(super) fn count(&self) -> usize {
+        self.tasks.len() + self.displaced.runs().len()
+    }
 }
 
 impl JobRuns {
@@ -71,9 +90,12 @@ impl JobRuns {
             (None, None) => spec.and_then(|spec| spec.parallelism).unwrap_or(1),
         };
         let had_ended = has_ended(cluster, &job, &object, indexes.as_ref()).await?;
+        let container = spec.and_then(|spec| spec.template.spec.as_ref()?.containers.first());
         Ok(Some(Self {
             job,
-            means_one_pod: text.contains('/') && indexes.is_none(),
+            is_array: is_array(&decoded),
+            container: container.map(|container| container.name.clone()),
+            means_one_pod: means_one_run(text),
             has_several: count > 1,
             had_ended,
             argument: text.to_owned(),
@@ -82,12 +104,45 @@ impl JobRuns {
         }))
     }
 
-    /// Returns the runs that have started, by index and then by age.
-    pub(super) async fn started(&self, cluster: &ClusterConnection) -> CliResult<Vec<Task>> {
-        let mut tasks = work::list_tasks(cluster, &self.selector()).await?;
-        tasks.retain(|task| self.is_started_run(task));
+    /// Returns the runs of an ordinary Job that have started.
+    pub(super) async fn started(&self, cluster: &ClusterConnection) -> CliResult<StartedRuns> {
+        let mut tasks = self.tasks(cluster).await?;
+        let head = history::head_if_allowed(cluster, &self.head_name()).await?;
+        let filter = RowFilter::of(self.indexes.as_ref());
+        let mut displaced = history::read_runs(cluster, &head, &[], filter).await?;
+        displaced.retain_started();
+        tasks.retain(|task| self.is_started_run(task) && !displaced.has_source(task));
         tasks.sort_by_key(|task| (work::index_of(task), task.queued_us()));
-        Ok(tasks)
+        Ok(StartedRuns { tasks, displaced })
+    }
+
+    /// Returns the runs of an array that have started, and the number of its chunks. `first_chunk`
+    /// chooses from that number where to begin.
+    pub(super) async fn started_in_pilots(
+        &self,
+        cluster: &ClusterConnection,
+        first_chunk: impl Fn(usize) -> usize,
+    ) -> CliResult<(RunSet, usize)> {
+        let pilots = self.tasks(cluster).await?;
+        let head = history::head(cluster, &self.head_name()).await?;
+        let chunks = head.spec.chunks.len();
+        let filter = RowFilter {
+            indexes: self.indexes.as_ref(),
+            first_chunk: first_chunk(chunks),
+        };
+        let mut runs = history::read_runs(cluster, &head, &pilots, filter).await?;
+        runs.retain_started();
+        Ok((runs, chunks))
+    }
+
+    /// Whether no further run can start. Fails if the Job has been deleted.
+    pub(super) async fn has_ended(&self, cluster: &ClusterConnection) -> CliResult<bool> {
+        let object = cluster.find(&work::object_path(cluster, &self.job)).await?;
+        let object = object.ok_or_else(|| self.deleted())?;
+        if !self.is_live(&object)? {
+            return Err(self.deleted());
+        }
+        has_ended(cluster, &self.job, &object, self.indexes.as_ref()).await
     }
 
     /// Whether a task of the Job has started, and has one of the indexes.
@@ -117,10 +172,7 @@ impl JobRuns {
             match feed.next().await? {
                 ListWatchUpdate::Reset => is_listed = false,
                 ListWatchUpdate::Item(object) => {
-                    let metadata = decode::<Job>(&object)?.metadata;
-                    if metadata.uid.as_ref() != Some(&self.uid)
-                        || metadata.deletion_timestamp.is_some()
-                    {
+                    if !self.is_live(&object)? {
                         break;
                     }
                     if has_ended(cluster, &self.job, &object, self.indexes.as_ref()).await? {
@@ -132,8 +184,15 @@ impl JobRuns {
                 ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_) => break,
             }
         }
-        let error = CliError::new(format!("{} was deleted before it ended", self.job));
-        Err(error.with_code(CliExitCode::NotFound))
+        Err(self.deleted())
+    }
+
+    pub(super) fn note_waiting(&self, cluster: &ClusterConnection) {
+        let namespace = cluster.namespace_flag(&cluster.namespace);
+        output::note(&format!(
+            "Waiting for a run to start; see `stoa why {}{namespace}`",
+            self.job
+        ));
     }
 
     /// Returns the error for runs that have no logs.
@@ -146,9 +205,32 @@ impl JobRuns {
         CliError::new(text).hint(format!("see `stoa runs {}{namespace}`", self.job))
     }
 
+    fn is_live(&self, object: &Value) -> CliResult<bool> {
+        let metadata = decode::<Job>(object)?.metadata;
+        Ok(metadata.uid.as_ref() == Some(&self.uid) && metadata.deletion_timestamp.is_none())
+    }
+
+    fn deleted(&self) -> CliError {
+        let error = CliError::new(format!("{} was deleted before it ended", self.job));
+        error.with_code(CliExitCode::NotFound)
+    }
+
+    async fn tasks(&self, cluster: &ClusterConnection) -> CliResult<Vec<Task>> {
+        work::list_tasks(cluster, &self.selector()).await
+    }
+
+    fn head_name(&self) -> String {
+        RunHistory::job_head_name(&self.job.name, &self.uid)
+    }
+
     fn selector(&self) -> String {
         format!("{JOB_UID_LABEL}={}", self.uid)
     }
+}
+
+/// Whether an argument is `job/NAME` without indexes.
+pub(super) fn means_one_run(text: &str) -> bool {
+    text.contains('/') && !text.contains('_')
 }
 
 /// Whether the Job has ended, or all of these indexes have.
@@ -162,10 +244,9 @@ async fn has_ended(
         (StatusFinality::Final(result, _), _) => Ok(is_confirmed(cluster, job, &result).await),
         (StatusFinality::Stale, _) | (StatusFinality::Open, None) => Ok(false),
         (StatusFinality::Open, Some(indexes)) => {
-            let status = decode::<Job>(object)?.status.unwrap_or_default();
-            let completed = IndexSet::parse(status.completed_indexes.as_deref(), i32::MAX);
-            let failed = IndexSet::parse(status.failed_indexes.as_deref(), i32::MAX);
-            Ok(indexes.without(&completed.union(&failed)).is_empty())
+            let job: Job = decode(object)?;
+            let ended = work::succeeded_indexes(&job).union(&work::failed_indexes(&job));
+            Ok(indexes.without(&ended).is_empty())
         }
     }
 }

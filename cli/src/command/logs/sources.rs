@@ -6,11 +6,13 @@ use k8s_openapi::api::core::v1::Pod;
 use manifests::derived::is_run_record;
 use manifests::kinds::Task;
 
-use super::Args;
-use super::job_runs::JobRuns;
+use super::job_runs::{JobRuns, StartedRuns};
+use super::{Args, displaced};
 use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
+use crate::command::history::RunOrigin;
 use crate::command::pod_choice::TaskArg;
 use crate::command::task_paths::{self, TaskPaths};
+use crate::command::work::index_of;
 use crate::exit::CliResult;
 use crate::final_state::task_result;
 use crate::output;
@@ -28,6 +30,8 @@ pub(super) struct ContainerLog {
     pub(super) has_ended: bool,
     /// Whether it began after the command did, so that `--tail` does not shorten it.
     pub(super) is_new: bool,
+    /// Where to request it, if its task has been displaced.
+    pub(super) displaced: Option<Box<RunOrigin>>,
 }
 
 /// The containers of a Pod or Task. It has none if the user may not read it.
@@ -42,36 +46,49 @@ struct LogOwner {
     default_container: Option<String>,
 }
 
-/// Returns the logs of a task, or of the Pods of a workload or Service.
-pub(super) async fn named(
+/// Returns the logs of an ordinary Job, including those of its displaced Pods.
+pub(super) async fn of_job(
     cluster: &ClusterConnection,
     args: &Args,
     task: &TaskArg,
-    runs: Option<JobRuns>,
+    runs: &JobRuns,
 ) -> CliResult<Vec<ContainerLog>> {
-    let Some(runs) = runs else {
-        return of_chosen(cluster, args, task).await;
-    };
     if runs.means_one_pod {
         let of_pods = of_chosen(cluster, args, task).await;
-        return with_records(cluster, args, &runs, of_pods).await;
+        return Box::pin(with_records(cluster, args, runs, of_pods)).await;
     }
 
-    let mut started = runs.started(cluster).await?;
-    if started.is_empty() {
+    let mut started = Box::pin(runs.started(cluster)).await?;
+    if started.count() == 0 {
         // This waits for the Job's first Pod, or explains why there is none.
         task.with_target(runs.job.to_string())
             .choose(cluster, "has no logs")
             .await?;
-        started = runs.started(cluster).await?;
+        started = Box::pin(runs.started(cluster)).await?;
     }
-    if started.is_empty() {
+    if started.count() == 0 {
         return Err(runs.none_started(cluster));
     }
-    let logs = started
-        .iter()
-        .flat_map(|run| of_run(args, run, started.len() > 1));
-    Ok(logs.collect())
+    Ok(of_started(args, &started, started.count() > 1))
+}
+
+/// Returns the logs of a Job's runs, by index and then by age.
+pub(super) fn of_started(
+    args: &Args,
+    started: &StartedRuns,
+    needs_prefix: bool,
+) -> Vec<ContainerLog> {
+    let mut logs = Vec::new();
+    for run in started.displaced.runs() {
+        let log = displaced::log(args, started.displaced.origin(run), needs_prefix);
+        logs.push((run.index, log));
+    }
+    for task in &started.tasks {
+        let own = of_run(args, task, needs_prefix).into_iter();
+        logs.extend(own.map(|log| (index_of(task), log)));
+    }
+    logs.sort_by_key(|(index, _)| *index);
+    logs.into_iter().map(|(_, log)| log).collect()
 }
 
 /// Returns the logs of one run of a Job.
@@ -95,24 +112,24 @@ async fn with_records(
         return of_pods;
     }
     // A Role may allow only Pods.
-    let mut records = runs.started(cluster).await.unwrap_or_default();
-    records.retain(|task| is_run_record(&task.metadata));
-    let Some(last) = records.last() else {
+    let mut gone = runs.started(cluster).await.unwrap_or_default();
+    gone.tasks.retain(|task| is_run_record(&task.metadata));
+    if gone.count() == 0 {
         return of_pods;
-    };
+    }
     if !args.all_pods {
-        return Ok(LogOwner::of_task(last).logs(args));
+        if let Some(last) = gone.tasks.last() {
+            return Ok(of_run(args, last, false));
+        }
+        return Ok(Vec::from_iter(of_started(args, &gone, false).pop()));
     }
     let mut logs = of_pods.unwrap_or_default();
-    logs.extend(
-        records
-            .iter()
-            .flat_map(|task| LogOwner::of_task(task).logs(args)),
-    );
+    logs.extend(of_started(args, &gone, false));
     Ok(logs)
 }
 
-async fn of_chosen(
+/// Returns the logs of a task, or of the Pods of a workload or Service.
+pub(super) async fn of_chosen(
     cluster: &ClusterConnection,
     args: &Args,
     task: &TaskArg,
@@ -210,8 +227,7 @@ impl LogOwner {
     fn logs(&self, args: &Args) -> Vec<ContainerLog> {
         let name = &self.name;
         let kind = if self.is_pod { "pod" } else { "task" };
-        let given = args.container.as_ref().or(args.container_word.as_ref());
-        let given = given.filter(|name| !name.is_empty());
+        let given = args.container_name();
         let mut containers = vec![given.or(self.default_container.as_ref())];
         if args.all_containers {
             containers = self.containers.iter().map(Some).collect();
@@ -223,6 +239,7 @@ impl LogOwner {
             container: container.cloned(),
             has_ended: self.has_ended,
             is_new: false,
+            displaced: None,
             prefix: match container {
                 _ if !args.prefix && !args.all_pods && !self.needs_prefix => String::new(),
                 Some(container) => format!("[{kind}/{name}/{container}] "),

@@ -1,21 +1,17 @@
-//! `stoa run --array`: submits an Indexed Job, and waits for it.
+//! `stoa run --array` and `--nodes`: submits an Indexed Job.
 
-use client::{ApiRequestError, ListWatchUpdate};
+use client::ApiRequestError;
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 
 use super::array_job::{ArrayRequest, job_manifest};
-use super::{DEFAULT_FRAMEWORK, collection_path};
-use crate::cluster::{CliRequest, ClusterConnection, JSON, decode, path_segment, with_query};
-use crate::command::{runs, work};
+use super::{DEFAULT_FRAMEWORK, collection_path, create, try_create};
+use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::final_state::{FinalResult, StatusFinality, finality};
-use crate::follow::ChangeFeed;
+use crate::exit::CliResult;
 use crate::output;
-use crate::wait::blocked::is_confirmed;
 
 /// Returns the Job that runs the task once for each index.
 pub(super) async fn manifest(
@@ -32,6 +28,34 @@ pub(super) async fn manifest(
     let path = format!("{}/{name}", collection_path(&cluster, "frameworks"));
     let framework: Framework = decode(&cluster.fetch(CliRequest::get(path)).await?)?;
     job_manifest(&task, array, Some(&framework.spec))
+}
+
+/// Creates the Job. In a namespace that allows only Pods, an array becomes an ordinary Indexed Job.
+pub(super) async fn submit(
+    cluster: &ClusterConnection,
+    mut job: Value,
+) -> CliResult<(WorkRef, Value)> {
+    if job["spec"]["managedBy"].is_string() {
+        // The server checks the template of an array itself.
+        match try_create(cluster, WorkKind::Job, &job).await {
+            Err(error) if forbids_pilots(&error) => {}
+            created => return created.map_err(|error| cluster.to_cli_error(error)),
+        }
+        output::note("this namespace runs only Pods, so each index gets one, which is slower");
+        if let Some(spec) = job["spec"].as_object_mut() {
+            spec.remove("managedBy");
+        }
+    }
+    check_template(cluster, &job["spec"]["template"]).await?;
+    create(cluster, WorkKind::Job, &job).await
+}
+
+fn forbids_pilots(error: &ApiRequestError) -> bool {
+    let ApiRequestError::Status(status) = error else {
+        return false;
+    };
+    let mut causes = status.causes.iter();
+    causes.any(|cause| cause.field == "spec.managedBy" && cause.reason == "FieldValueForbidden")
 }
 
 /// Fails if the Pods of this template would be invalid or forbidden, as with a time limit above the
@@ -70,53 +94,4 @@ async fn may_create_pods(cluster: &ClusterConnection) -> CliResult<bool> {
     let review: SelfSubjectAccessReview =
         decode(&cluster.fetch(CliRequest::post(path, &request)).await?)?;
     Ok(review.status.is_some_and(|status| status.allowed))
-}
-
-/// Waits until the Job has ended, and prints its runs.
-pub(super) async fn follow(cluster: &ClusterConnection, job: &WorkRef) -> CliResult {
-    output::note(&format!(
-        "waiting for {job}; it continues if you press Ctrl-C"
-    ));
-    let result = wait_for_result(cluster, job).await?;
-    runs::print_table(cluster, job).await?;
-    let namespace = cluster.namespace_flag(&cluster.namespace);
-    match result {
-        FinalResult::Succeeded => Ok(()),
-        FinalResult::Failed(state) => Err(CliError::new(format!("{job} is {state}")).hint(
-            format!("`stoa rerun {job}{namespace}` runs again what has failed"),
-        )),
-        FinalResult::Blocked(unmet) => Err(CliError::new(format!("{job} {unmet}"))),
-    }
-}
-
-async fn wait_for_result(cluster: &ClusterConnection, job: &WorkRef) -> CliResult<FinalResult> {
-    let field = format!("metadata.name={}", job.name);
-    let jobs = work::collection_path(cluster, WorkKind::Job);
-    let path = with_query(&jobs, &[("fieldSelector", &field)]);
-    let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
-    // A lagging server may not have the Job at first.
-    let mut was_seen = false;
-    let mut is_missing = false;
-    loop {
-        match feed.next().await? {
-            ListWatchUpdate::Item(mut object) => {
-                // The items of a list have no kind.
-                object["kind"] = json!("Job");
-                object["apiVersion"] = json!("batch/v1");
-                if let StatusFinality::Final(result, _) = finality("Job", &object)
-                    && is_confirmed(cluster, job, &result).await
-                {
-                    return Ok(result);
-                }
-                was_seen = true;
-                is_missing = false;
-            }
-            ListWatchUpdate::Reset => is_missing = was_seen,
-            ListWatchUpdate::Synced(_) if !is_missing => {}
-            ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_) => {
-                let error = CliError::new(format!("{job} was deleted"));
-                return Err(error.with_code(CliExitCode::NotFound));
-            }
-        }
-    }
 }

@@ -10,7 +10,7 @@ use manifests::kinds::gpu::GpuSelector;
 use manifests::kinds::submission::{SealedVariables, Submission};
 use manifests::kinds::{FrameworkSpec, PodSettings, RestartPolicy, Scheduler, Task, TaskSpec};
 use manifests::resources::{CPUS, DISK, GPUS, MEM};
-use manifests::workload::{ARRAY_ANNOTATION, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
+use manifests::workload::{ARRAY_MANAGER, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
 use objects::metadata::ANNOTATION_BYTES_MAX;
 use serde_json::{Value, json};
 
@@ -18,20 +18,17 @@ use super::nodes_job;
 use crate::command::job_script::variables;
 use crate::exit::{CliError, CliResult};
 
-/// The last index of the largest Job that may record each failed index.
-const INDEX_MAX: i32 = 99_999;
+/// The server's limit, which allows both `0-999999` and `1-1000000`.
+const INDEX_MAX: i32 = 1_000_000;
 
-/// Ranges may overlap, so this bounds the memory for reading them.
-const LISTED_MAX: usize = 1_000_000;
+/// Ranges with a step may overlap, so this bounds the memory for reading them.
+const STEPPED_MAX: usize = 1_000_000;
 
 /// The Job lists its indexes in an annotation, whose key and neighbours need some space too.
 const LIST_BYTES_MAX: usize = ANNOTATION_BYTES_MAX - 64;
 
-/// Pending Pods count against a tenant's quota of 250, which must also admit its other work.
+/// Pending pilots count against a tenant's quota of 250, which must also admit its other work.
 const DEFAULT_THROTTLE: i32 = 100;
-
-/// How long an ended array is kept. Its Pods count against the quota until then.
-const KEPT_S: i32 = 7 * 86_400;
 
 /// The value of `--array`, in Slurm's notation.
 #[derive(Clone, Debug)]
@@ -91,25 +88,33 @@ impl ArrayRequest {
             Some((ranges, throttle)) => (ranges, number(throttle, 1)?),
             None => (text, DEFAULT_THROTTLE),
         };
-        let mut all: Vec<i32> = Vec::new();
-        let mut only_step = 1;
+        let mut consecutive = Vec::new();
+        let mut stepped = Vec::new();
+        let mut bounds = [INDEX_MAX, 0, 1];
         for range in BTreeSet::from_iter(ranges.split(',')) {
             let (first, rest) = range.split_once('-').unwrap_or((range, range));
             let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
             let first = number(first, 0)?;
-            if !ranges.contains(',') {
-                only_step = number(step, 1)?;
+            let step = number(step, 1)?;
+            let last = number(last, first)?;
+            let last = last - (last - first) % step;
+            let only_step = if ranges.contains(',') { 1 } else { step };
+            bounds = [bounds[0].min(first), bounds[1].max(last), only_step];
+
+            if step == 1 {
+                consecutive.push(format!("{first}-{last}"));
+            } else {
+                stepped.extend((first..=last).step_by(usize::try_from(step).ok()?));
             }
-            let step = usize::try_from(number(step, 1)?).ok()?;
-            all.extend((first..=number(last, first)?).step_by(step));
-            if all.len() > LISTED_MAX {
+            if stepped.len() > STEPPED_MAX {
                 return None;
             }
         }
+        let consecutive = IndexSet::parse(Some(consecutive.join(",").as_str()), i32::MAX);
         Some(Self {
-            range: [*all.iter().min()?, *all.iter().max()?, only_step],
-            completions: all.iter().max()? + 1,
-            indexes: IndexSet::default().with(all.into_iter()),
+            range: bounds,
+            completions: bounds[1] + 1,
+            indexes: consecutive.with(stepped.into_iter()),
             throttle,
             has_peers: false,
         })
@@ -142,29 +147,6 @@ pub(super) fn job_manifest(
     let mut metadata = task.metadata.clone();
     metadata.annotations = Some(annotations(spec, array));
     let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
-    let mut pod_annotations = BTreeMap::from([(ARRAY_ANNOTATION, "true")]);
-    if let Some(framework) = framework
-        && !is_external
-    {
-        pod_annotations.insert(POOL_ANNOTATION, &framework.pool);
-    }
-    if spec.expect_oom_kills {
-        pod_annotations.insert(PodSettings::EXPECT_OOM_KILLS_ANNOTATION, "true");
-    }
-    if let Some(selector) = &spec.gpu_selector {
-        pod_annotations.extend(
-            selector
-                .model
-                .as_deref()
-                .map(|model| (GpuSelector::MODEL_ANNOTATION, model)),
-        );
-        pod_annotations.extend(
-            selector
-                .memory
-                .as_deref()
-                .map(|size| (GpuSelector::MEMORY_ANNOTATION, size)),
-        );
-    }
     if is_external && array.has_peers {
         return Err(array.unsupported("a --framework with an external scheduler"));
     }
@@ -177,7 +159,9 @@ pub(super) fn job_manifest(
         "containers": [container(spec, array)?],
         "volumes": spec.volumes,
     });
+    let pod_annotations = pod_annotations(spec, framework);
     let job = json!({"metadata": metadata, "spec": {
+        "managedBy": (!array.has_peers).then_some(ARRAY_MANAGER),
         "completionMode": "Indexed",
         "completions": array.completions,
         "parallelism": array.throttle.min(array.indexes.count()),
@@ -185,7 +169,6 @@ pub(super) fn job_manifest(
         "podFailurePolicy": failure_policy(spec),
         // An index that is still stopping counts against the throttle.
         "podReplacementPolicy": "Failed",
-        "ttlSecondsAfterFinished": KEPT_S,
         "template": {"metadata": {"labels": metadata.labels, "annotations": pod_annotations}, "spec": pod},
     }});
     // Decoding drops the fields that are null.
@@ -199,6 +182,29 @@ pub(super) fn job_manifest(
         set_submission(&mut job, (**submission).clone());
     }
     Ok(json!(job))
+}
+
+/// Returns the settings for which a Pod has no field, if there are any.
+fn pod_annotations<'a>(
+    spec: &'a TaskSpec,
+    framework: Option<&'a FrameworkSpec>,
+) -> Option<BTreeMap<&'static str, &'a str>> {
+    let mut all = BTreeMap::new();
+    if let Some(framework) = framework
+        && framework.scheduler != Scheduler::External
+    {
+        all.insert(POOL_ANNOTATION, framework.pool.as_str());
+    }
+    if spec.expect_oom_kills {
+        all.insert(PodSettings::EXPECT_OOM_KILLS_ANNOTATION, "true");
+    }
+    if let Some(selector) = &spec.gpu_selector {
+        let model = selector.model.as_deref();
+        all.extend(model.map(|model| (GpuSelector::MODEL_ANNOTATION, model)));
+        let memory = selector.memory.as_deref();
+        all.extend(memory.map(|size| (GpuSelector::MEMORY_ANNOTATION, size)));
+    }
+    (!all.is_empty()).then_some(all)
 }
 
 /// As in Slurm, an index that is preempted or loses its host runs again, unless its script forbids that.
@@ -323,6 +329,7 @@ mod tests {
     fn arrays_are_written_as_in_slurm() {
         for (text, indexes, completions, throttle) in [
             ("1-200%10", "1-200", 201, 10),
+            ("1-1000000", "1-1000000", 1_000_001, 100),
             ("17,3,3", "3,17", 18, 100),
             ("0-25:10", "0,10,20", 21, 100),
         ] {
@@ -330,14 +337,23 @@ mod tests {
             assert_eq!(array.indexes.to_string(), indexes);
             assert_eq!((array.completions, array.throttle), (completions, throttle));
         }
-        for text in ["", "5-1", "1-5%0", "1-5:0", "1:200", "1,", "-1", "0-100000"] {
+        for text in [
+            "",
+            "5-1",
+            "1-5%0",
+            "1-5:0",
+            "1:200",
+            "1,",
+            "-1",
+            "0-1000001",
+        ] {
             assert!(ArrayRequest::parse(text).is_none(), "{text}");
         }
     }
 
     #[test]
     fn long_lists_are_bounded() {
-        let overlapping = Vec::from_iter((0..5_000).map(|first| format!("{first}-99999")));
+        let overlapping = Vec::from_iter((0..5_000).map(|first| format!("{first}-99999:2")));
         assert!(ArrayRequest::parse(&overlapping.join(",")).is_none());
         let error = "1-99999:2".parse::<ArrayRequest>().unwrap_err();
         assert!(error.contains("without a step"), "{error}");
@@ -357,6 +373,10 @@ mod tests {
             job["spec"]["podFailurePolicy"]["rules"][0]["action"],
             "Ignore"
         );
+        assert_eq!(job["spec"]["managedBy"], ARRAY_MANAGER);
+        assert!(job["spec"]["ttlSecondsAfterFinished"].is_null());
+        let gang = job_manifest(&task, &ArrayRequest::of_nodes(2), None).unwrap();
+        assert!(gang["spec"]["managedBy"].is_null());
         let pod = &job["spec"]["template"]["spec"];
         assert_eq!(pod["activeDeadlineSeconds"], 5_400);
         let expected =

@@ -1,23 +1,20 @@
-//! Computes the rows of `stoa runs` from Tasks, which include those of Pods, and from Jobs.
+//! The row of `stoa runs`, and those of Tasks, which include the Tasks of Pods.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::job_conditions;
 use manifests::kinds::{RunSummary, Task};
 use manifests::lifecycle::TaskState;
-use manifests::workload::{
-    COMPLETION_INDEX_KEY, IndexSet, JOB_NAME_LABEL, JobCancellation, required_completions,
-};
+use manifests::workload::JOB_NAME_LABEL;
 use serde::Serialize;
 use why::UnmetDependency;
 
+use crate::command::history::RunSet;
 use crate::command::work::index_of;
 
-/// One run, or the Pods that a Job has yet to create.
-#[derive(Debug, Default, Serialize)]
+/// One run, or several indexes of a Job.
+#[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct RunRow {
     pub(super) name: String,
@@ -29,46 +26,53 @@ pub(super) struct RunRow {
     pub(super) state: TaskState,
     pub(super) exit_code: Option<i32>,
     pub(super) reason: Option<String>,
+    pub(super) host: Option<String>,
+    pub(super) cpu_milliseconds: Option<u64>,
 }
 
-/// Returns the rows in the order in which the tasks were created.
-pub(super) fn all(mut tasks: Vec<Task>, jobs: &[Job], now: Timestamp) -> Vec<RunRow> {
+/// Returns the rows of each task that is no pilot, with the time at which it was queued, in that order.
+/// For the tasks of a Job, `submitted` is its creation, and `displaced` has its earlier runs.
+pub(super) fn of_tasks(
+    mut tasks: Vec<Task>,
+    submitted: Option<Timestamp>,
+    displaced: &RunSet,
+    now: Timestamp,
+) -> Vec<(i64, Vec<RunRow>)> {
+    tasks.retain(|task| task.spec.pilot.is_none());
     tasks.sort_by_key(Task::queued_us);
-    let submitted = BTreeMap::from_iter(
-        jobs.iter()
-            .map(|it| (it.name_any(), it.creation_timestamp())),
-    );
     let mut runs_of_index: BTreeMap<_, u32> = BTreeMap::new();
-    let mut rows = Vec::new();
+    let mut all = Vec::new();
     for task in &tasks {
         let Some(status) = &task.status else { continue };
         let mut current = status.run_summary();
-        let labels = task.labels();
-        if let Some(key @ (job, _)) = labels
-            .get(JOB_NAME_LABEL)
-            .zip(labels.get(COMPLETION_INDEX_KEY))
-        {
+        if let Some(key @ (_, index)) = task.labels().get(JOB_NAME_LABEL).zip(index_of(task)) {
             current.attempt = *runs_of_index
                 .entry(key)
-                .and_modify(|it| *it += 1)
-                .or_insert(0);
+                .and_modify(|count| *count += 1)
+                .or_insert(displaced.count_of_index(index) as u32);
             // An index has waited for its parents and the throttle before it had a Pod.
             if current.attempt == 0
-                && let Some(Some(since)) = submitted.get(job)
+                && let Some(since) = submitted
                 && let Some(queued) = &mut current.queued_at
             {
-                queued.0 = since.0;
+                queued.0 = since;
             }
         }
         if let Some(unmet) = UnmetDependency::of_task(task).first() {
             current.reason = Some(unmet.to_string());
         }
-        let runs = status.earlier_runs.iter().chain([&current]);
-        rows.extend(runs.map(|run| row(task.name_any(), run, now)));
+
+        let earlier = status.earlier_runs.iter();
+        let mut rows = Vec::from_iter(earlier.map(|run| row(task.name_any(), run, now)));
+        let mut last = row(task.name_any(), &current, now);
+        // A pending task may still name the agent of its previous run.
+        if status.state != TaskState::Pending {
+            last.host = status.agent.clone();
+        }
+        rows.push(last);
+        all.push((task.queued_us(), rows));
     }
-    rows.extend(unlisted_failures(&tasks, jobs));
-    rows.extend(jobs.iter().filter_map(|job| remainder(job, now)));
-    rows
+    all
 }
 
 fn row(name: String, run: &RunSummary, now: Timestamp) -> RunRow {
@@ -88,102 +92,21 @@ fn row(name: String, run: &RunSummary, now: Timestamp) -> RunRow {
         state: run.state,
         exit_code: run.exit_code,
         reason: run.reason.clone(),
-    }
-}
-
-/// Returns rows for the failed indexes that have no task: they were cancelled before they started, or
-/// their tasks were deleted.
-fn unlisted_failures(tasks: &[Task], jobs: &[Job]) -> Vec<RunRow> {
-    let mut listed: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for task in tasks {
-        if let Some(job) = task.labels().get(JOB_NAME_LABEL) {
-            listed.entry(job).or_default().extend(index_of(task));
-        }
-    }
-
-    let mut rows = Vec::new();
-    for job in jobs {
-        let Some(status) = &job.status else { continue };
-        let name = job.name_any();
-        let with_task =
-            IndexSet::default().with(listed.remove(name.as_str()).into_iter().flatten());
-        let unlisted =
-            IndexSet::parse(status.failed_indexes.as_deref(), i32::MAX).without(&with_task);
-        let cancelled = JobCancellation::indexes(&job.metadata, i32::MAX);
-        for (indexes, state, reason) in [
-            (
-                unlisted.intersection(&cancelled),
-                TaskState::Killed,
-                JobCancellation::REASON,
-            ),
-            (
-                unlisted.without(&cancelled),
-                TaskState::Failed,
-                "TaskDeleted",
-            ),
-        ] {
-            if !indexes.is_empty() {
-                rows.push(RunRow {
-                    name: format!("{name}_{indexes}"),
-                    state,
-                    reason: Some(reason.to_owned()),
-                    ..RunRow::default()
-                });
-            }
-        }
-    }
-    rows
-}
-
-/// Returns the row for what a Job has yet to run, or has given up.
-fn remainder(job: &Job, now: Timestamp) -> Option<RunRow> {
-    let status = job.status.as_ref()?;
-    let mut conditions = job_conditions(Some(status)).into_iter();
-    let end =
-        conditions.find(|it| it.status == "True" && matches!(&*it.kind, "Complete" | "Failed"));
-    let required = required_completions(&job.metadata, job.spec.as_ref()?.completions)?;
-    let failed = IndexSet::parse(status.failed_indexes.as_deref(), i32::MAX).count();
-    let left = required - failed - status.succeeded.unwrap_or(0) - status.active.unwrap_or(0);
-    let mut row = RunRow {
-        name: format!("job/{}", job.name_any()),
         ..RunRow::default()
-    };
-    match end {
-        Some(end) if end.kind == "Complete" => return None,
-        Some(end) => {
-            row.state = TaskState::Failed;
-            row.reason = end.reason;
-        }
-        None => {
-            row.waited_seconds = seconds(job.creation_timestamp().map(|at| at.0), Some(now));
-            row.reason = Some(format!("{left} more to run"));
-        }
     }
-    (left > 0).then_some(row)
 }
 
 /// The two times can come from different clocks.
-fn seconds(from: Option<Timestamp>, to: Option<Timestamp>) -> Option<u64> {
+pub(super) fn seconds(from: Option<Timestamp>, to: Option<Timestamp>) -> Option<u64> {
     Some(to?.duration_since(from?).as_secs().try_into().unwrap_or(0))
 }
 
 #[cfg(test)]
 mod tests {
+    use manifests::workload::COMPLETION_INDEX_KEY;
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn a_job_that_has_deleted_its_pods_has_a_row() {
-        let failed = json!({"type": "Failed", "status": "True", "reason": "DeadlineExceeded"});
-        let job =
-            json!({"spec": {"completions": 1, "template": {}}, "status": {"conditions": [failed]}});
-        let row = remainder(&serde_json::from_value(job).unwrap(), Timestamp::UNIX_EPOCH).unwrap();
-        assert_eq!(
-            json!([row.state, row.reason]),
-            json!(["Failed", "DeadlineExceeded"])
-        );
-    }
 
     #[test]
     fn each_run_has_its_own_wait_time_and_result() {
@@ -206,12 +129,10 @@ mod tests {
             let task = json!({"metadata": metadata, "spec": {}, "status": status});
             serde_json::from_value::<Task>(task).unwrap()
         });
-        let job = json!({
-            "metadata": {"name": "j", "creationTimestamp": at(1)},
-            "spec": {"completions": 3, "template": {}}, "status": {"active": 1},
-        });
-        let jobs = [serde_json::from_value(job).unwrap()];
-        let rows = all(tasks.into(), &jobs, at(30).parse().unwrap()).into_iter();
+        let submitted = at(1).parse().ok();
+        let now = at(30).parse().unwrap();
+        let rows = of_tasks(tasks.into(), submitted, &RunSet::default(), now);
+        let rows = rows.into_iter().flat_map(|(_, rows)| rows);
         let rows = rows.map(|it| {
             json!([
                 it.name,
@@ -226,7 +147,6 @@ mod tests {
             json!(["t", 2, 10, null, null]),
             json!(["j-1", 1, 6, 3, 3]),
             json!(["j-1", 2, 1, 9, null]),
-            json!(["job/j", null, 29, null, null]),
         ];
         assert_eq!(Vec::from_iter(rows), expected);
     }

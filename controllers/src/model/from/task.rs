@@ -258,7 +258,6 @@ fn pod_settings(pod: &kinds::PodSettings, status: &kinds::TaskStatus) -> Box<Cac
         uid: pod.uid.clone(),
         gated: pod.gated,
         is_scheduled_by_other: pod.scheduled_by_other,
-        is_array: pod.array,
         rank: pod.rank,
         job_deadline: pod.job_deadline,
         finished_us: status.finished_at.as_ref().map(|at| at.0.as_microsecond()),
@@ -284,6 +283,14 @@ fn join_group(
     let name = gang.or_else(|| spec.group.clone());
     super::topology::add_affinity(metadata, spec, name.as_deref());
     Some(key.sibling(&name?))
+}
+
+/// A pilot never restarts, but another takes over its indexes, unless their script forbids that.
+fn restarts(spec: &kinds::TaskSpec) -> bool {
+    if spec.pilot.is_some() {
+        return spec.script().and_then(|script| script.requeue) != Some(false);
+    }
+    spec.restart_policy != RestartPolicy::Never
 }
 
 fn grace(spec: &kinds::TaskSpec) -> Option<Span> {
@@ -406,7 +413,8 @@ impl CachedTask {
             ttl: spec.ttl_after_finished,
             ended_at: ended_at(status, now),
             labels: common.labels,
-            restarts: spec.restart_policy != RestartPolicy::Never,
+            restarts: restarts(spec),
+            is_pilot: spec.pilot.is_some(),
             has_process_status: status.process.is_some(),
             ready: status.ready != Some(false),
             eviction: status.eviction.clone(),

@@ -76,6 +76,12 @@ impl CompletedHistory {
         taken.map(|(_, task)| task).collect()
     }
 
+    /// Returns the terminated tasks that the history keeps of a framework, oldest first.
+    pub(super) fn kept(&self, framework: &ObjectKey) -> impl Iterator<Item = &ObjectKey> + use<'_> {
+        let kept = self.by_framework.get(framework);
+        kept.into_iter().flatten().map(|(_, task)| task)
+    }
+
     /// Handles the deletion of a task.
     pub(super) fn on_deleted(&mut self, task: &ObjectKey) {
         self.displaced.remove(task);

@@ -28,6 +28,30 @@ fn new_task_with_the_name_of_a_displaced_one_is_kept() {
 }
 
 #[test]
+fn the_tasks_of_a_displaced_framework_become_rows() {
+    let mut fixture = ReconcilerFixture::new(FrameworkReconciler::default());
+    for n in 0..=50_u64 {
+        let status = json!({ "endedAt": txn::format_micro_time(1_000 + n) });
+        let framework = json!({ "spec": { "pool": "p", "mesos": {} }, "status": status });
+        fixture.observe("frameworks", &format!("f{n}"), framework);
+    }
+    let task = json!({
+        "metadata": { "uid": "uid-t" },
+        "spec": { "framework": "f0", "mesos": {} },
+        "status": { "state": "Finished" },
+    });
+    fixture.observe("tasks", "t", task);
+
+    let writes = fixture.reconcile().writes;
+    let write = writes.iter().find(|write| &*write.object.key.name == "f0");
+    let [_release, task, framework] = &write.unwrap().operations[..] else {
+        panic!("{writes:?}");
+    };
+    assert_eq!(task.body[KEEP_ROWS], true);
+    assert_eq!([&task.target.name, &framework.target.name], ["t", "f0"]);
+}
+
+#[test]
 fn task_launched_for_a_deleted_framework_is_deleted() {
     let owner = json!([{
         "apiVersion": "stoa.dev/v1", "kind": "Framework", "name": "f", "uid": "uid-f",

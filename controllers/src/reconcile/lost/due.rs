@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Taint;
 use manifests::kinds::agent::UNREACHABLE_TAINT;
 use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{GroupPlacement, Scheduler};
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::{TaskState, UnreachableTimeout};
 
 use super::is_withheld;
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};
@@ -89,16 +89,20 @@ fn replacement_at(
         if task.pod.is_some() {
             return pod_eviction(cache, agent, task);
         }
-        if task.meta.deleting {
+        if task.meta.deleting && !task.is_pilot {
             return None;
         }
         let framework = cache.frameworks.get(&task.framework);
         let external =
             framework.is_some_and(|framework| framework.scheduler == Scheduler::External);
-        let span = task.unreachable_timeout.duration(external)?;
+        let mut span = task.unreachable_timeout.duration(external);
+        // A deleted pilot keeps its indexes until it has ended.
+        if task.meta.deleting {
+            span = span.or(UnreachableTimeout::Standard.duration(false));
+        }
         cache
             .recovery
-            .deadline(HoldScope::LostHosts, agent.since, span)
+            .deadline(HoldScope::LostHosts, agent.since, span?)
     });
     times.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
@@ -138,6 +142,7 @@ pub(in crate::reconcile) fn unreachable_message(
         }
         (Some(cause), _) => format!("nothing is replaced for now, because {}", cause.describe()),
         (None, Some(at)) if task.pod.is_some() => format!("the Pod is deleted at {at}"),
+        (None, Some(at)) if task.is_pilot => format!("the pilot is given up at {at}"),
         (None, Some(at)) => format!("the task is replaced at {at}"),
         (None, None) => "the task waits for the agent".to_owned(),
     };

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kube::Client;
 use manifests::bundle::Transaction;
+use manifests::kinds::run_history::RunHistory;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, unconstrained, yield_now};
 use tokio_util::sync::CancellationToken;
@@ -125,6 +126,9 @@ async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<L
     // Some Tasks are also decoded whole, which their managedFields would slow down.
     if kind.plural == "pods" {
         source = source.for_list_decoder();
+    } else if kind.plural == "runhistories" {
+        // The chunks of a history would make the cache grow with the indexes.
+        source = source.with_labels(RunHistory::HEAD_LABEL);
     }
     let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
     let mut parts = SharedPodParts::default();

@@ -61,7 +61,8 @@ pub(super) fn earlier_failures(pod: &CachedPod) -> i64 {
     counts.into_iter().flatten().map(i64::from).sum()
 }
 
-fn backoff_end(failed_at: Timestamp, failures: i64) -> Timestamp {
+/// Returns when the next run may start after so many failures.
+pub(crate) fn backoff_end(failed_at: Timestamp, failures: i64) -> Timestamp {
     after_seconds(failed_at, MAX_S.min(FIRST_S << (failures - 1).clamp(0, 8)))
 }
 

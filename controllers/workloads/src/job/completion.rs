@@ -1,7 +1,7 @@
 //! Decides whether a Job has met its success criteria or has failed, and why.
 
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use manifests::workload::{IndexSet, JobCancellation};
 
 use super::failure_policy::FailureAction;
@@ -11,14 +11,42 @@ use crate::pods;
 
 /// How a Job ends, once its Pods have stopped.
 #[derive(Debug)]
-pub(super) struct JobOutcome {
+pub(crate) struct JobOutcome {
     pub is_success: bool,
     pub reason: &'static str,
     pub message: String,
 }
 
+/// What decides the outcome of a Job, whether it has Pods or pilots.
+#[derive(Debug)]
+pub(crate) struct JobTotals<'a> {
+    pub spec: &'a JobSpec,
+    pub succeeded: i32,
+    pub failed: i32,
+    /// How many must succeed.
+    pub required: Option<i32>,
+    pub succeeded_indexes: &'a IndexSet,
+    pub failed_index_count: i32,
+    /// The message of a failure that has matched a `FailJob` rule.
+    pub policy_failure: Option<&'a str>,
+    pub restarts: i64,
+    /// Whether a Pod has failed after one of its peers had succeeded.
+    pub has_lost_peer: bool,
+    pub has_active: bool,
+    /// Whether an index has yet to stop, and may still turn out to have succeeded.
+    pub awaits_index_results: bool,
+}
+
+/// The reason for an array whose pilots cannot start.
+pub(crate) const START_FAILED: &str = "StartFailed";
+
+/// The reason for an array whose sets of indexes no longer fit into an object.
+pub(crate) const STATUS_TOO_LARGE: &str = "StatusTooLarge";
+
 /// The reasons of the conditions, which are also those of Events.
-const REASONS: [&str; 9] = [
+const REASONS: [&str; 11] = [
+    START_FAILED,
+    STATUS_TOO_LARGE,
     "PeerLost",
     JobCancellation::REASON,
     "CompletionsReached",
@@ -31,7 +59,7 @@ const REASONS: [&str; 9] = [
 ];
 
 impl JobOutcome {
-    fn new(is_success: bool, reason: &'static str, message: &str) -> Self {
+    pub(crate) fn new(is_success: bool, reason: &'static str, message: &str) -> Self {
         Self {
             is_success,
             reason,
@@ -49,10 +77,36 @@ impl JobOutcome {
     }
 }
 
+impl<'a> JobTotals<'a> {
+    pub(super) fn of_pods(progress: &'a JobProgress<'_>) -> Self {
+        let mut actions = progress.failures.iter().map(|(_, action)| action);
+        let policy_failure = actions.find_map(|action| match action {
+            FailureAction::FailJob(message) => Some(message.as_str()),
+            FailureAction::Count | FailureAction::Ignore | FailureAction::FailIndex => None,
+        });
+        let has_live_pods = !(progress.active.is_empty() && progress.terminating.is_empty());
+        Self {
+            spec: progress.spec,
+            succeeded: progress.succeeded,
+            failed: progress.failed,
+            required: progress.required,
+            succeeded_indexes: &progress.succeeded_indexes,
+            failed_index_count: progress.failed_indexes.count(),
+            policy_failure,
+            restarts: restarts(progress),
+            has_lost_peer: progress.has_peers
+                && progress.succeeded > 0
+                && !progress.failures.is_empty(),
+            has_active: !progress.active.is_empty(),
+            awaits_index_results: progress.has_index_results() && has_live_pods,
+        }
+    }
+}
+
 /// Returns the outcome, if it is decided. An outcome in the status never changes.
-pub(super) fn outcome(
+pub(crate) fn outcome(
     job: &Job,
-    progress: &JobProgress<'_>,
+    totals: &JobTotals<'_>,
     deadline: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<JobOutcome> {
@@ -62,14 +116,14 @@ pub(super) fn outcome(
         return recorded;
     }
     let is_cancelled = JobCancellation::of(&job.metadata) == JobCancellation::All;
-    if is_cancelled && reached_completions(progress).is_none() {
-        return cancellation(progress);
+    if is_cancelled && reached_completions(totals).is_none() {
+        return cancellation(totals);
     }
 
     let is_late = deadline.is_some_and(|deadline| deadline <= now);
-    failure(progress, is_late)
-        .or_else(|| match_success_policy(progress))
-        .or_else(|| reached_completions(progress))
+    failure(totals, is_late)
+        .or_else(|| match_success_policy(totals))
+        .or_else(|| reached_completions(totals))
 }
 
 fn recorded(job: &Job, type_: &str, is_success: bool) -> Option<JobOutcome> {
@@ -84,11 +138,10 @@ fn recorded(job: &Job, type_: &str, is_success: bool) -> Option<JobOutcome> {
     ))
 }
 
-fn cancellation(progress: &JobProgress<'_>) -> Option<JobOutcome> {
+fn cancellation(totals: &JobTotals<'_>) -> Option<JobOutcome> {
     // An outcome ends the counting. The Job waits for the result of each index that it stops, so that a
     // rerun repeats none that had succeeded.
-    let has_live_pods = !(progress.active.is_empty() && progress.terminating.is_empty());
-    if progress.has_index_results() && has_live_pods {
+    if totals.awaits_index_results {
         return None;
     }
     Some(JobOutcome::new(
@@ -98,23 +151,16 @@ fn cancellation(progress: &JobProgress<'_>) -> Option<JobOutcome> {
     ))
 }
 
-fn failure(progress: &JobProgress<'_>, is_late: bool) -> Option<JobOutcome> {
-    let spec = progress.spec;
-    let failed_indexes = progress.failed_indexes.count();
-    let by_policy = progress
-        .failures
-        .iter()
-        .find_map(|(_, action)| match action {
-            FailureAction::FailJob(message) => Some(message.as_str()),
-            FailureAction::Count | FailureAction::Ignore | FailureAction::FailIndex => None,
-        });
+fn failure(totals: &JobTotals<'_>, is_late: bool) -> Option<JobOutcome> {
+    let spec = totals.spec;
+    let failed_indexes = totals.failed_index_count;
     let limit = spec.backoff_limit.unwrap_or(i32::MAX);
-    let (reason, message) = if let Some(message) = by_policy {
+    let (reason, message) = if let Some(message) = totals.policy_failure {
         ("PodFailurePolicy", message)
-    } else if progress.failed > limit || restarts(progress) >= i64::from(limit.max(1)) {
+    } else if totals.failed > limit || totals.restarts >= i64::from(limit.max(1)) {
         let message = "Job has reached the specified backoff limit";
         ("BackoffLimitExceeded", message)
-    } else if progress.has_peers && progress.succeeded > 0 && !progress.failures.is_empty() {
+    } else if totals.has_lost_peer {
         (
             "PeerLost",
             "a Pod has failed after one of its peers had succeeded, so they cannot start again together",
@@ -125,7 +171,7 @@ fn failure(progress: &JobProgress<'_>, is_late: bool) -> Option<JobOutcome> {
     } else if failed_indexes > spec.max_failed_indexes.unwrap_or(i32::MAX) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         ("MaxFailedIndexesExceeded", message)
-    } else if failed_indexes > 0 && progress.succeeded >= progress.required? - failed_indexes {
+    } else if failed_indexes > 0 && totals.succeeded >= totals.required? - failed_indexes {
         ("FailedIndexes", "Job has failed indexes")
     } else {
         return None;
@@ -156,10 +202,10 @@ fn restarts(progress: &JobProgress<'_>) -> i64 {
     }
 }
 
-fn match_success_policy(progress: &JobProgress<'_>) -> Option<JobOutcome> {
-    let succeeded = &progress.succeeded_indexes;
-    let completions = progress.spec.completions?;
-    let mut rules = progress.spec.success_policy.as_ref()?.rules.iter();
+fn match_success_policy(totals: &JobTotals<'_>) -> Option<JobOutcome> {
+    let succeeded = totals.succeeded_indexes;
+    let completions = totals.spec.completions?;
+    let mut rules = totals.spec.success_policy.as_ref()?.rules.iter();
     let index = rules.position(|rule| {
         let (count, needed) = match rule.succeeded_indexes.as_deref() {
             Some(text) => {
@@ -174,10 +220,10 @@ fn match_success_policy(progress: &JobProgress<'_>) -> Option<JobOutcome> {
     Some(JobOutcome::new(true, "SuccessPolicy", &message))
 }
 
-fn reached_completions(progress: &JobProgress<'_>) -> Option<JobOutcome> {
-    let is_reached = match progress.required {
-        Some(completions) => progress.succeeded >= completions,
-        None => progress.succeeded > 0 && progress.active.is_empty(),
+fn reached_completions(totals: &JobTotals<'_>) -> Option<JobOutcome> {
+    let is_reached = match totals.required {
+        Some(completions) => totals.succeeded >= completions,
+        None => totals.succeeded > 0 && !totals.has_active,
     };
     let message = "Reached expected number of succeeded pods";
     is_reached.then(|| JobOutcome::new(true, "CompletionsReached", message))

@@ -9,7 +9,7 @@ use crate::pods;
 
 /// The action of the first rule that matches a failed Pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum FailureAction {
+pub(crate) enum FailureAction {
     Count,
     Ignore,
     FailIndex,
@@ -19,22 +19,32 @@ pub(super) enum FailureAction {
 
 /// Whether the Pod was disrupted, and its pool or an ancestor has `ignoreDisruptions`.
 pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &CachedPod) -> bool {
-    let pool = || {
-        pods::condition(pod, "DisruptionTarget").filter(|it| it.status == "True")?;
-        let framework = &cache.tasks.get(&pod.key())?.spec.framework;
-        let key = NamespacedName::new(pod.namespace(), framework);
-        Some(&*cache.frameworks.get(&key)?.spec.pool)
-    };
-    std::iter::successors(pool(), |pool| Some(pool.rsplit_once('.')?.0))
-        .filter_map(|pool| cache.pools.get(&NamespacedName::new("", pool)))
-        .any(|pool| pool.spec.ignore_disruptions)
+    let disruption = pods::condition(pod, "DisruptionTarget");
+    if disruption.is_none_or(|condition| condition.status != "True") {
+        return false;
+    }
+    cache.tasks.get(&pod.key()).is_some_and(|task| {
+        let framework = NamespacedName::new(pod.namespace(), &task.spec.framework);
+        let mut pools = cache.pools_of(&framework);
+        pools.any(|pool| pool.spec.ignore_disruptions)
+    })
 }
 
 /// Returns the action of the first rule that matches.
 pub(super) fn matching_action(spec: &JobSpec, pod: &CachedPod) -> Option<FailureAction> {
+    first_action(spec, |rule| {
+        match_exit_code(rule, pod).or_else(|| match_condition(rule, pod))
+    })
+}
+
+/// Returns the action of the first rule for which `match_rule` describes a match.
+pub(crate) fn first_action(
+    spec: &JobSpec,
+    match_rule: impl Fn(&PodFailurePolicyRule) -> Option<String>,
+) -> Option<FailureAction> {
     let rules = spec.pod_failure_policy.iter().flat_map(|it| &it.rules);
     rules.enumerate().find_map(|(index, rule)| {
-        let cause = match_exit_code(rule, pod).or_else(|| match_condition(rule, pod))?;
+        let cause = match_rule(rule)?;
         Some(match &*rule.action {
             "Ignore" => FailureAction::Ignore,
             "FailIndex" => FailureAction::FailIndex,
@@ -46,16 +56,22 @@ pub(super) fn matching_action(spec: &JobSpec, pod: &CachedPod) -> Option<Failure
     })
 }
 
+/// Whether the rule names this exit code of this container.
+pub(crate) fn names_exit_code(rule: &PodFailurePolicyRule, container: &str, code: i32) -> bool {
+    rule.on_exit_codes.as_ref().is_some_and(|wanted| {
+        let name = wanted.container_name.as_deref();
+        code != 0
+            && name.is_none_or(|name| name == container)
+            && wanted.values.contains(&code) == (wanted.operator == "In")
+    })
+}
+
 fn match_exit_code(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
-    let wanted = rule.on_exit_codes.as_ref()?;
     let status = pod.status.as_ref()?;
     let containers = [&status.container_statuses, &status.init_container_statuses];
     containers.into_iter().flatten().flatten().find_map(|one| {
         let code = one.state.as_ref()?.terminated.as_ref()?.exit_code;
-        let name = wanted.container_name.as_ref();
-        let matches = code != 0
-            && name.is_none_or(|name| *name == one.name)
-            && wanted.values.contains(&code) == (wanted.operator == "In");
+        let matches = names_exit_code(rule, &one.name, code);
         let container = &one.name;
         let namespace = pod.namespace();
         let name = pod.name();

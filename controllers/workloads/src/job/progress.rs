@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use manifests::kinds::PodGang;
-use manifests::workload::{
-    IndexSet, JobCancellation, is_array, job_has_peers, required_completions,
-};
+use manifests::workload::{IndexSet, JobCancellation, job_has_peers, required_completions};
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
 use super::failure_policy::{FailureAction, is_ignored_disruption, matching_action};
@@ -21,7 +19,6 @@ use crate::pods;
 pub(super) struct JobProgress<'a> {
     pub spec: &'a JobSpec,
     pub is_gang: bool,
-    pub is_array: bool,
     pub has_peers: bool,
     /// It may lack the Pods that have finished and are counted.
     pub all: &'a [&'a CachedPod],
@@ -76,7 +73,6 @@ impl<'a> JobProgress<'a> {
             disrupted: disrupted.map(|pod| pod.uid()).collect(),
             spec,
             is_gang: job.annotation(PodGang::JOB_ANNOTATION) == Some("true"),
-            is_array: is_array(job),
             has_peers: job_has_peers(job),
             all,
             active: select(pods::is_active),

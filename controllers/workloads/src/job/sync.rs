@@ -5,32 +5,32 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use manifests::bundle::TransactionVerb;
 use manifests::workload::RERUN_ANNOTATION;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
-use super::completion::{JobOutcome, outcome};
+use super::completion::{JobOutcome, JobTotals, outcome};
 use super::failure_policy::FailureAction;
 use super::gang::rejection_message;
 use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
+use super::status::{JobStatusDraft, as_count, nonzero, warn_of_rejection};
 use super::tracking::{is_tracked, set_tracked};
-use super::{stop_order, time_limits, true_condition};
+use super::{stop_order, time_limits};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 use crate::pods;
-use crate::replicas::{REPLICA_FAILURE, pending_limit};
+use crate::replicas::pending_limit;
 
 struct JobSync<'a> {
     job: &'a Job,
     progress: &'a JobProgress<'a>,
     context: &'a SyncContext<'a>,
     plan: WritePlan,
-    status: JobStatus,
+    draft: JobStatusDraft<'a>,
     /// The active Pods that the plan deletes.
     deleted: Vec<&'a CachedPod>,
     created: usize,
@@ -44,23 +44,16 @@ pub(super) fn reconcile(
     pods: &[&CachedPod],
     context: &SyncContext<'_>,
 ) -> WritePlan {
-    let status = job.status.clone().unwrap_or_default();
-    let progress = JobProgress::new(job, spec, &status, pods, context.cache);
+    let draft = JobStatusDraft::new(job, spec, context.now);
+    let progress = JobProgress::new(job, spec, &draft.status, pods, context.cache);
     let mut plan = WritePlan::default();
     let mut gang_rejection = None;
     if let Some(failure) = context.failure {
-        let (reason, verb) = match failure.verb {
-            TransactionVerb::Create => ("FailedCreate", "creating"),
-            TransactionVerb::Delete => ("FailedDelete", "deleting"),
-            TransactionVerb::Update | TransactionVerb::Patch | TransactionVerb::Apply => {
-                ("FailedUpdate", "updating")
-            }
-        };
         let is_gang = failure.verb == TransactionVerb::Create && progress.is_waiting_gang();
         gang_rejection = (is_gang && progress.wanted() > 0)
             .then(|| rejection_message(progress.wanted(), &failure.message));
         let message = gang_rejection.as_ref().unwrap_or(&failure.message);
-        plan.warn(job, reason, format!("Error {verb}: {message}"));
+        warn_of_rejection(&mut plan, job, failure.verb, message);
         if failure.verb != TransactionVerb::Create {
             return plan;
         }
@@ -70,16 +63,12 @@ pub(super) fn reconcile(
         progress: &progress,
         context,
         plan,
-        status,
+        draft,
         deleted: Vec::new(),
         created: 0,
         rejection: gang_rejection.map(|message| ("FailedCreate", message)),
     };
     sync.run()
-}
-
-fn nonzero(count: i32) -> Option<i32> {
-    Some(count).filter(|count| *count != 0)
 }
 
 /// Describes how a restarted container has failed, which is lost when its Pod is deleted.
@@ -98,14 +87,11 @@ fn last_failure(pod: &CachedPod) -> Option<String> {
     })
 }
 
-fn as_count(count: usize) -> i32 {
-    i32::try_from(count).unwrap_or(i32::MAX)
-}
-
 impl<'a> JobSync<'a> {
     fn run(mut self) -> WritePlan {
-        let deadline = self.start();
-        let outcome = outcome(self.job, self.progress, deadline, self.context.now);
+        let deadline = self.draft.start(self.context);
+        let totals = JobTotals::of_pods(self.progress);
+        let outcome = outcome(self.job, &totals, deadline, self.context.now);
         if outcome.is_some() {
             self.deleted = self.next_to_delete(self.progress.active.clone());
             if let Some(text) = self.deleted.iter().find_map(|pod| last_failure(pod)) {
@@ -114,19 +100,16 @@ impl<'a> JobSync<'a> {
         } else if !self.job.is_terminating() {
             self.plan.requeue_at = deadline;
             self.scale();
-            self.record_suspension();
+            self.draft.record_suspension(&mut self.plan);
         }
-        self.record_rejection();
+        self.draft.record_rejection(self.rejection.take());
         let uncounted = self.count_and_delete(outcome.as_ref());
         self.record_pods();
         if let Some(outcome) = outcome {
-            self.finish(&outcome, uncounted);
+            self.draft.finish(&outcome, uncounted == 0, &mut self.plan);
         }
-        if self.job.status.as_ref() != Some(&self.status) {
-            let mut job = self.job.clone();
-            job.status = Some(self.status);
-            self.plan.update_status(&job);
-        } else if self.plan.operations.is_empty() {
+        self.draft.write(&mut self.plan);
+        if self.plan.is_empty() {
             // A plan of its own, so that a policy which rejects it cannot hold up the Job.
             time_limits::pass_on(self.job, self.progress, &mut self.plan);
         }
@@ -140,25 +123,6 @@ impl<'a> JobSync<'a> {
         } else {
             BATCH_MAX
         }
-    }
-
-    fn is_suspended(&self) -> bool {
-        self.progress.spec.suspend == Some(true)
-    }
-
-    /// Sets the start time, and returns when `activeDeadlineSeconds` ends.
-    fn start(&mut self) -> Option<Timestamp> {
-        if self.is_suspended() {
-            return None;
-        }
-        if true_condition(self.job, "Suspended").is_some() {
-            self.status.start_time = None;
-        }
-        let since = self.status.start_time.get_or_insert(Time(self.context.now));
-        let seconds = self.progress.spec.active_deadline_seconds?;
-        self.context
-            .recovery
-            .deadline(since.0, jiff::SignedDuration::from_secs(seconds))
     }
 
     fn scale(&mut self) {
@@ -223,10 +187,7 @@ impl<'a> JobSync<'a> {
             let is_first = |index| !ended.contains(index) && indexes.insert(index);
             !progress.is_indexed() || progress.index(pod).is_some_and(is_first)
         });
-        // A lower throttle only keeps further indexes from starting, as in Slurm.
-        let spares_placed = progress.is_array && !self.is_suspended();
-        let excess = kept.into_iter().skip(progress.wanted());
-        surplus.extend(excess.filter(|pod| !(spares_placed && is_placed(pod))));
+        surplus.extend(kept.into_iter().skip(progress.wanted()));
         self.next_to_delete(surplus)
     }
 
@@ -249,7 +210,7 @@ impl<'a> JobSync<'a> {
     fn due_indexes(&mut self, present: &[&CachedPod], count: usize) -> Vec<Option<i32>> {
         let progress = self.progress;
         let is_per_index = progress.has_index_results();
-        let started = self.status.start_time.as_ref().map(|at| at.0);
+        let started = self.draft.status.start_time.as_ref().map(|at| at.0);
         let rerun_at = self.job.annotation(RERUN_ANNOTATION).and(started);
         let cache = self.context.cache;
         if !is_per_index && !self.is_due(job_backoff_end(self.job, cache, progress, rerun_at)) {
@@ -300,7 +261,7 @@ impl<'a> JobSync<'a> {
         }
         let before = self.job.status.clone().unwrap_or_default();
         let limit = |failed| progress.limit_failed(&before, failed);
-        self.status.failed = self.status.failed.map(limit);
+        self.draft.status.failed = self.draft.status.failed.map(limit);
         for pod in &self.deleted {
             // A Pod that has finished meanwhile must stay, with its logs. For the others, the
             // patch of the finalizer names the version.
@@ -318,12 +279,12 @@ impl<'a> JobSync<'a> {
     fn count(&mut self, pod: &CachedPod, job_fails: bool) {
         let progress = self.progress;
         let counter = if pods::phase(pod) == "Succeeded" {
-            &mut self.status.succeeded
+            &mut self.draft.status.succeeded
         } else if (job_fails || progress.has_failed(pod))
             && progress.is_in_range(pod)
             && progress.failure_action(pod) != FailureAction::Ignore
         {
-            &mut self.status.failed
+            &mut self.draft.status.failed
         } else {
             return;
         };
@@ -333,7 +294,7 @@ impl<'a> JobSync<'a> {
     /// Records the Pods and indexes as they are after the plan.
     fn record_pods(&mut self) {
         let progress = self.progress;
-        let status = &mut self.status;
+        let status = &mut self.draft.status;
         let ready = |pods: &[&CachedPod]| {
             let ready = pods.iter().filter(|pod| pods::ready_since(pod).is_some());
             ready.count()
@@ -349,79 +310,6 @@ impl<'a> JobSync<'a> {
             status.completed_indexes = Some(indexes).filter(|text| !text.is_empty());
             let limit = progress.spec.backoff_limit_per_index;
             status.failed_indexes = limit.map(|_| progress.failed_indexes.to_string());
-        }
-    }
-
-    /// Sets or removes the condition that says why Pods are missing. A plan that creates them removes
-    /// it, unless that plan is rejected too.
-    fn record_rejection(&mut self) {
-        let rejection = self.rejection.take();
-        let message = rejection.as_ref().map(|(_, message)| message.as_str());
-        let recorded = true_condition(self.job, REPLICA_FAILURE);
-        if recorded.and_then(|condition| condition.message.as_deref()) == message {
-            return;
-        }
-        if let Some((reason, message)) = &rejection {
-            self.set_condition((REPLICA_FAILURE, "True"), reason, message);
-        } else if let Some(conditions) = &mut self.status.conditions {
-            conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);
-        }
-    }
-
-    fn record_suspension(&mut self) {
-        match (
-            true_condition(self.job, "Suspended").is_some(),
-            self.is_suspended(),
-        ) {
-            (false, true) => {
-                self.set_condition(("Suspended", "True"), "JobSuspended", "Job suspended");
-                self.plan
-                    .event(self.job, "Suspended", "Job suspended".into());
-                self.status.start_time = None;
-            }
-            (true, false) => {
-                self.set_condition(("Suspended", "False"), "JobResumed", "Job resumed");
-                self.plan.event(self.job, "Resumed", "Job resumed".into());
-            }
-            (true, true) | (false, false) => {}
-        }
-    }
-
-    /// Sets the interim condition, and the final one once every Pod has stopped and is counted.
-    fn finish(&mut self, outcome: &JobOutcome, uncounted: usize) {
-        let (interim, last) = outcome.condition_types();
-        if true_condition(self.job, interim).is_none() {
-            self.set_condition((interim, "True"), outcome.reason, &outcome.message);
-        }
-        if uncounted > 0 || self.status.active.is_some() || self.status.terminating != Some(0) {
-            return;
-        }
-        self.set_condition((last, "True"), outcome.reason, &outcome.message);
-        let now = Time(self.context.now);
-        let started = self.status.start_time.get_or_insert(now.clone());
-        if outcome.is_success {
-            self.status.completion_time = Some(now.max(started.clone()));
-            self.plan
-                .event(self.job, "Completed", "Job completed".into());
-        } else {
-            self.plan
-                .warn(self.job, outcome.reason, outcome.message.clone());
-        }
-    }
-
-    fn set_condition(&mut self, (type_, status): (&str, &str), reason: &str, message: &str) {
-        let condition = JobCondition {
-            type_: type_.to_owned(),
-            status: status.to_owned(),
-            reason: Some(reason.to_owned()),
-            message: Some(message.to_owned()),
-            last_probe_time: Some(Time(self.context.now)),
-            last_transition_time: Some(Time(self.context.now)),
-        };
-        let conditions = self.status.conditions.get_or_insert_default();
-        match conditions.iter_mut().find(|other| other.type_ == type_) {
-            Some(other) => *other = condition,
-            None => conditions.push(condition),
         }
     }
 }

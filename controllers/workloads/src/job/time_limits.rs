@@ -1,4 +1,4 @@
-//! Passes a Job's changed time limits on to its active Pods, whose runs are then extended.
+//! Passes a Job's changed deadline on to its active Pods, whose runs are then extended.
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::kinds::PodSettings;
@@ -17,8 +17,7 @@ pub(super) fn pass_on(job: &Job, progress: &JobProgress<'_>, plan: &mut WritePla
         return;
     }
     let patches = progress.active.iter().filter_map(|pod| {
-        let patch =
-            job_deadline_patch(progress, pod).or_else(|| index_limit_patch(progress, pod))?;
+        let patch = job_deadline_patch(progress, pod)?;
         Some((*pod, patch))
     });
     for (pod, patch) in patches.take(BATCH_MAX) {
@@ -33,17 +32,4 @@ fn job_deadline_patch(progress: &JobProgress<'_>, pod: &CachedPod) -> Option<Val
         return None;
     }
     Some(json!({ "metadata": { "annotations": { key: deadline } } }))
-}
-
-fn index_limit_patch(progress: &JobProgress<'_>, pod: &CachedPod) -> Option<Value> {
-    let wanted = progress
-        .spec
-        .template
-        .spec
-        .as_ref()?
-        .active_deadline_seconds?;
-    if !progress.is_array || wanted <= pod.spec.as_ref()?.active_deadline_seconds? {
-        return None;
-    }
-    Some(json!({ "spec": { "activeDeadlineSeconds": wanted } }))
 }

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::bundle::{TransactionGuard, TransactionTarget};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
@@ -13,7 +13,7 @@ use crate::plan::WritePlan;
 pub(super) const FINALIZER: &str = manifests::workload::JOB_FINALIZER;
 
 /// Whether the Pod has yet to be counted.
-pub(super) fn is_tracked(pod: &impl ApiObject) -> bool {
+pub(crate) fn is_tracked(pod: &impl ApiObject) -> bool {
     let mut finalizers = pod.meta().finalizers.iter().flatten();
     finalizers.any(|finalizer| finalizer == FINALIZER)
 }
@@ -30,12 +30,35 @@ fn has_unfinished_job(pod: &CachedPod, cache: &WorkloadCache) -> bool {
 /// Adds or removes the finalizer.
 pub(super) fn set_tracked(plan: &mut WritePlan, pod: &CachedPod, wanted: bool) {
     if is_tracked(pod) != wanted {
-        let mut finalizers = pod.metadata.finalizers.clone().unwrap_or_default();
-        finalizers.retain(|finalizer| finalizer != FINALIZER);
-        finalizers.extend(wanted.then(|| FINALIZER.to_owned()));
-        let finalizers = Some(finalizers).filter(|all| !all.is_empty());
-        plan.patch(pod, json!({ "metadata": { "finalizers": finalizers } }));
+        plan.patch(pod, tracking_patch(pod, wanted));
     }
+}
+
+/// Returns the patch that adds or removes the finalizer. It must name the object's version.
+pub(crate) fn tracking_patch(object: &impl ApiObject, wanted: bool) -> Value {
+    let mut finalizers = object.meta().finalizers.clone().unwrap_or_default();
+    finalizers.retain(|finalizer| finalizer != FINALIZER);
+    finalizers.extend(wanted.then(|| FINALIZER.to_owned()));
+    let finalizers = Some(finalizers).filter(|all| !all.is_empty());
+    json!({ "metadata": { "finalizers": finalizers } })
+}
+
+/// Makes the plan fail unless the Job of this name is as the cache shows it, or as absent. The cache
+/// may show a Pod or a pilot before its Job.
+pub(crate) fn require_cached_job(
+    plan: &mut WritePlan,
+    key: &NamespacedName,
+    cache: &WorkloadCache,
+) {
+    if let Some(job) = cache.jobs.get(key) {
+        return plan.require(job);
+    }
+    plan.guards
+        .push(TransactionGuard::Absent(TransactionTarget {
+            name: key.name.clone(),
+            namespace: Some(key.namespace.clone()),
+            ..Job::default().target()
+        }));
 }
 
 /// Removes the finalizer from Pods without a controller, and from those whose Job is gone or has
@@ -78,18 +101,12 @@ impl WorkloadController for UntrackedPodController {
                 return plan;
             }
             let is_over = |job: &Job| super::is_finished(job) && super::is_managed(job);
-            // The guards cover a cache that shows the Pod before its Job.
-            match context.cache.jobs.get(&key.sibling(&owner.name)) {
-                Some(job) if job.uid() == owner.uid && !is_over(job) => return plan,
-                Some(job) => plan.require(job),
-                None => plan
-                    .guards
-                    .push(TransactionGuard::Absent(TransactionTarget {
-                        name: owner.name.clone(),
-                        namespace: Some(key.namespace.clone()),
-                        ..Job::default().target()
-                    })),
+            let job_key = key.sibling(&owner.name);
+            let job = context.cache.jobs.get(&job_key);
+            if job.is_some_and(|job| job.uid() == owner.uid && !is_over(job)) {
+                return plan;
             }
+            require_cached_job(&mut plan, &job_key, context.cache);
         }
         set_tracked(&mut plan, pod, false);
         plan

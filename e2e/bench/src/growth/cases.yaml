@@ -10,6 +10,7 @@ excluded:
 - PodBlock.stoa.dev # The server derives them from Agents.
 - PodNetwork.stoa.dev # A cluster has one.
 - RecoveryState.stoa.dev # A cluster has one.
+- RunHistory.stoa.dev # The control plane writes them for ended runs.
 
 cases:
 # Several kinds together. Each selector also has a label that all share, which an index must not rely on.

@@ -303,6 +303,8 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     let routes = routes.chain(
         [
             "resourcepools/default/whatif?weight=2",
+            "runhistories/x/log?uid=u",
+            "runhistories/x/archive?uid=u&path=stdout",
             "frameworks/x/scores",
             "frameworks/x/scores?agents=all",
         ]

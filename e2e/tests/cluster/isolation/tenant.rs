@@ -46,6 +46,9 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
             json!({"spec": {"scaleTargetRef": target, "maxReplicas": 2}})
         }
         (_, plural) if workloads::is_workload(plural) => workloads::idle_sample(plural, pod),
+        (_, "runhistories") => {
+            json!({"spec": {"runs": {"sources": [{"task": marker, "uid": "u", "agent": "a1"}]}}})
+        }
         (_, "frameworks") => json!({"spec": {"pool": namespace}}),
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
         (_, "volumes") => json!({"spec": {"agent": "a1", "pool": namespace, "size": "1Mi"}}),

@@ -45,6 +45,7 @@ pub struct ObjectSource {
     client: Client,
     path: CollectionPath,
     field_selector: Option<String>,
+    label_selector: Option<String>,
     is_metadata_only: bool,
     trims_lists: bool,
 }
@@ -169,6 +170,13 @@ impl ObjectSource {
         Self::of(client, CollectionPath::at(path))
     }
 
+    /// Selects only the objects that match a label selector.
+    #[must_use]
+    pub fn with_labels(mut self, selector: &str) -> Self {
+        self.label_selector = Some(selector.to_owned());
+        self
+    }
+
     /// Leaves the managedFields of listed objects to a `ListDecoder`.
     #[doc(hidden)]
     #[must_use]
@@ -182,6 +190,7 @@ impl ObjectSource {
             client: client.clone(),
             path,
             field_selector: None,
+            label_selector: None,
             is_metadata_only: false,
             trims_lists: true,
         }
@@ -216,6 +225,7 @@ impl ListWatchSource for ObjectSource {
         let mut params = ListParams::default().limit(PAGE_SIZE);
         params.continue_token = token.map(str::to_owned);
         params.field_selector.clone_from(&self.field_selector);
+        params.label_selector.clone_from(&self.label_selector);
         let response = self.open(if self.is_metadata_only {
             self.path.requests()?.list_metadata(&params)
         } else {
@@ -232,6 +242,7 @@ impl ListWatchSource for ObjectSource {
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Bytes>, ApiRequestError> {
         let mut params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
         params.field_selector.clone_from(&self.field_selector);
+        params.label_selector.clone_from(&self.label_selector);
         let response = self.open(if self.is_metadata_only {
             self.path.requests()?.watch_metadata(&params, version)
         } else {

@@ -99,9 +99,6 @@ pub struct PodSettings {
     /// (`supplementalGroupsPolicy: Strict`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_groups: bool,
-    /// If true, the Pod runs an index of an array. Its time limit follows a Task's rules.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub array: bool,
     /// If true, an earlier Pod of its index has failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retry: bool,

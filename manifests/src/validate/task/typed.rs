@@ -15,7 +15,7 @@ use crate::validate::{SemanticValidator, SpecKind, ValueAtPath, placement};
 
 /// Fields that the typed rules do not read. They are not decoded, so that an error in one of them,
 /// such as a malformed duration, hides no other.
-const UNTYPED_FIELDS: [&str; 16] = [
+const UNTYPED_FIELDS: [&str; 17] = [
     "after",
     "constraints",
     "env",
@@ -24,6 +24,7 @@ const UNTYPED_FIELDS: [&str; 16] = [
     "limits",
     "maxRunTime",
     "mesos",
+    "pilot",
     "pod",
     "resources",
     "restartPolicy",

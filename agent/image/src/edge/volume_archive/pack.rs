@@ -82,6 +82,17 @@ pub fn pack_copy(dir: &File, name: &CStr, out: &mut dyn Write) -> io::Result<()>
     packer.write_end()
 }
 
+/// Writes what [`pack_copy`] would for `.`, if `dir` were empty.
+///
+/// # Errors
+/// As for [`pack`].
+pub fn pack_empty_copy(dir: &File, out: &mut dyn Write) -> io::Result<()> {
+    let mut omit = |_: &Path, _: &str| {};
+    let mut packer = VolumePacker::new(ArchivePurpose::Copy, dir, out, &mut omit)?;
+    packer.write_entry(dir.as_fd(), c".", Path::new("./."))?;
+    packer.write_end()
+}
+
 impl<'a> VolumePacker<'a> {
     fn new(
         purpose: ArchivePurpose,

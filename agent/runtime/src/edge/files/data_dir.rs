@@ -11,6 +11,7 @@ use rustix::fs::FlockOperation;
 
 use super::executor_limits::ExecutorLimits;
 use super::forced_kills::ForcedKills;
+use super::kept_runs::RunReaders;
 use super::run::RunDir;
 use super::running_runs::RunningRuns;
 use super::shared_sync::SharedSync;
@@ -25,7 +26,7 @@ const REMOVE_ATTEMPTS: u32 = 50;
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The agent's data directory:
-/// `<data-dir>/{pki,tasks,sandboxes,copies,images,executors,networks,users,lock}`.
+/// `<data-dir>/{pki,tasks,sandboxes,kept,copies,images,executors,networks,users,lock}`.
 #[derive(Debug)]
 pub struct AgentDataDir {
     root: PathBuf,
@@ -35,6 +36,8 @@ pub struct AgentDataDir {
     pub executor_limits: ExecutorLimits,
     /// The runs that this process has killed.
     pub forced_kills: ForcedKills,
+    /// The runs whose logs or files are being served.
+    pub readers: RunReaders,
     running: RunningRuns,
     /// The sync of `tasks`.
     runs_sync: SharedSync,
@@ -67,6 +70,7 @@ impl AgentDataDir {
             user_ids: UserIds::new(&root),
             executor_limits: ExecutorLimits::default(),
             forced_kills: ForcedKills::default(),
+            readers: RunReaders::default(),
             running: RunningRuns::default(),
             runs_sync: SharedSync::default(),
             root,
@@ -102,6 +106,11 @@ impl AgentDataDir {
     /// Directory of the output of deleted Pods.
     pub fn deleted_pods(&self) -> PathBuf {
         self.root.join("deleted-pods")
+    }
+
+    /// Directory of the runs that are kept for the rows of a RunHistory.
+    pub fn kept(&self) -> PathBuf {
+        self.root.join("kept")
     }
 
     /// Directory of the fetch cache.
@@ -142,7 +151,18 @@ impl AgentDataDir {
 
     /// Returns a run's record directory, which may not exist.
     pub fn run(&self, id: &RunId) -> RunDir {
-        RunDir::new(self.root.join("tasks").join(id.to_string()))
+        RunDir::new(self.locate("tasks", id))
+    }
+
+    /// Returns a run's entry of this directory, or the kept one if that exists.
+    fn locate(&self, parent: &str, id: &RunId) -> PathBuf {
+        let entry = format!("{parent}/{id}");
+        let kept = self.kept().join(&entry);
+        if kept.exists() {
+            kept
+        } else {
+            self.root.join(entry)
+        }
     }
 
     /// Like [`RunDir::create`], but runs that are created at the same time share one fsync.
@@ -159,7 +179,7 @@ impl AgentDataDir {
 
     /// Returns a run's sandbox, which may not exist.
     pub fn sandbox(&self, id: &RunId) -> PathBuf {
-        self.sandboxes().join(id.to_string())
+        self.locate("sandboxes", id)
     }
 
     /// Removes a run's records and sandbox.
@@ -167,9 +187,14 @@ impl AgentDataDir {
         for path in [self.run(id).path(), &self.sandbox(id)] {
             remove_tree(path)?;
         }
+        self.forget(id);
+        Ok(())
+    }
+
+    /// Drops what this process remembers about a run that has left `tasks`.
+    pub(super) fn forget(&self, id: &RunId) {
         self.running.forget(id);
         self.forced_kills.forget(id);
-        Ok(())
     }
 
     /// Returns the UID or GID for a namespace's file that had `id` on another agent. Each agent has

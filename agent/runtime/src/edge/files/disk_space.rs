@@ -10,6 +10,7 @@ use tracing::{info, warn};
 
 use super::data_dir::{AgentDataDir, remove_tree};
 use super::remove_if_present;
+use super::run::RunDir;
 use super::segments::log_name_of;
 use crate::RunId;
 use crate::disk_space::FilesystemStats;
@@ -59,11 +60,21 @@ pub fn remove_run_files(
 ) -> io::Result<()> {
     let records = data_dir.run(id);
     let sandbox = data_dir.sandbox(id);
-    let recorded = records.record_removal(removal.clone());
-    let removed = match removal.kind {
+    let kind = removal.kind;
+    remove_with_record(&records, removal, || match kind {
         RemovedFilesKind::Sandbox => clear_except_logs(&sandbox),
         RemovedFilesKind::Logs => remove_logs(&sandbox, records.path(), has_ended),
-    };
+    })
+}
+
+/// Calls `remove`, and keeps the record of that for the next agent process.
+pub fn remove_with_record(
+    records: &RunDir,
+    removal: RemovedFiles,
+    remove: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    let recorded = records.record_removal(removal.clone());
+    let removed = remove();
     // On a full disk, the record only fits after the removal.
     let recorded = recorded.or_else(|_disk_full| records.record_removal(removal));
     removed.and(recorded)

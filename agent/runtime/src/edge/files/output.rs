@@ -202,7 +202,7 @@ fn split_point(bytes: &[u8], remaining: u64, is_fresh: bool) -> usize {
 }
 
 /// Reduces the segment size on a small file system, so that the logs of several tasks fit.
-fn clamp_to_file_system(limits: LogRotation, path: &Path) -> LogRotation {
+pub(super) fn clamp_to_file_system(limits: LogRotation, path: &Path) -> LogRotation {
     let fs_bytes = rustix::fs::statvfs(path).map_or(u64::MAX, |fs| fs.f_blocks * fs.f_frsize);
     let max = (fs_bytes / SEGMENT_SIZE_DIVISOR).max(SEGMENT_BYTES_MIN);
     LogRotation {

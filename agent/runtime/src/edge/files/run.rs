@@ -23,6 +23,7 @@
 //! prevent stopping, finishing or deleting the run.
 
 mod directives;
+mod leftovers;
 mod names;
 mod reboot;
 mod record_file;
@@ -45,6 +46,7 @@ use super::{remove_if_present, replace_json, sync_dir};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::edge::files::unless_corrupt;
 use crate::edge::kernel::procs;
+use crate::pilot::IndexRunId;
 use crate::{ExitCause, Kill, RunExit, RunSpec, Started};
 
 /// The entries of a run's directory that change when the run starts, gets a kill record or is released.
@@ -123,6 +125,12 @@ impl RunDir {
     /// Returns the directory with the files of the run's batch script.
     pub(crate) fn script_dir(&self) -> PathBuf {
         self.0.join("job")
+    }
+
+    /// Returns the directory with the files that a pilot's index has left in the sandbox. It exists
+    /// only once that run has ended, and only if it has left any.
+    pub fn index_files(&self, id: IndexRunId) -> PathBuf {
+        self.0.join(format!("indexes/{}.{}", id.index, id.run))
     }
 
     /// Creates the directory, unless it exists.

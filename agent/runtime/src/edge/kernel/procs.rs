@@ -104,6 +104,19 @@ pub fn list() -> io::Result<Vec<ProcStat>> {
     Ok(found)
 }
 
+/// Returns the children of a process, their children, and so on.
+pub(crate) fn descendants(ancestor: i32) -> Vec<i32> {
+    let mut others = list().unwrap_or_default();
+    let mut found = vec![ancestor];
+    let mut next = 0;
+    while let Some(&parent) = found.get(next) {
+        let children = others.extract_if(.., |process| process.parent == parent);
+        found.extend(children.map(|child| child.pid));
+        next += 1;
+    }
+    found.split_off(1)
+}
+
 /// Returns the oldest living child of a process.
 pub fn first_child(parent: i32) -> Option<i32> {
     if let Ok(children) = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {

@@ -222,6 +222,52 @@ pub(crate) fn page_bytes() -> u64 {
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
 }
 
+/// The result of [`reap_child`].
+#[derive(Debug)]
+pub(crate) enum ChildWait {
+    Reaped(ReapedChild),
+    AllRunning,
+    NoChildren,
+}
+
+/// A child that has ended, and what it has used together with the children that it has reaped.
+#[derive(Debug)]
+pub(crate) struct ReapedChild {
+    pub(crate) pid: i32,
+    /// The wait status.
+    pub(crate) status: libc::c_int,
+    pub(crate) cpu_us: u64,
+    /// The peak of the largest of these processes.
+    pub(crate) resident_bytes: u64,
+}
+
+/// Reaps any child (`wait4`).
+pub(crate) fn reap_child(may_block: bool) -> io::Result<ChildWait> {
+    let flags = libc::__WALL | if may_block { 0 } else { libc::WNOHANG };
+    let mut status = 0;
+    // SAFETY: the structure consists of integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    let pid = loop {
+        // SAFETY: the status and the structure outlive the call.
+        let pid = unsafe { libc::wait4(-1, &raw mut status, flags, &raw mut usage) };
+        match check_result(pid.into()) {
+            Ok(()) if pid == 0 => return Ok(ChildWait::AllRunning),
+            Ok(()) => break pid,
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+            Err(e) if e.raw_os_error() == Some(libc::ECHILD) => return Ok(ChildWait::NoChildren),
+            Err(e) => return Err(e),
+        }
+    };
+    let us =
+        |time: libc::timeval| time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_usec.unsigned_abs();
+    Ok(ChildWait::Reaped(ReapedChild {
+        pid,
+        status,
+        cpu_us: us(usage.ru_utime) + us(usage.ru_stime),
+        resident_bytes: usage.ru_maxrss.unsigned_abs() << 10,
+    }))
+}
+
 fn check_result(result: libc::c_long) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());

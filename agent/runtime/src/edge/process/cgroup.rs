@@ -5,6 +5,7 @@ pub mod container;
 pub mod delegation;
 pub mod executor;
 mod fork_watch;
+mod index_meter;
 mod namespace;
 mod oom;
 mod oom_watch;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 pub(crate) use self::fork_watch::ForkWatch;
+pub(super) use self::index_meter::{IndexMeasurement, IndexMeter};
 pub(crate) use self::oom::{memory_cgroup, oom_cause, oom_kills, peak_memory_bytes};
 pub(crate) use self::oom_watch::OomWatch;
 use crate::host_problem::HostProblem;

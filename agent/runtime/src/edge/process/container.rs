@@ -11,6 +11,7 @@ use super::{cgroup, kill, program};
 use crate::container_spec::{ProcessPlan, ProcessRecord};
 use crate::edge::kernel::signals;
 use crate::program::{NOT_EXECUTABLE, NOT_FOUND};
+use crate::script::ScriptRequest;
 use crate::{ExitCause, OomScope};
 
 /// One container of a run, across restarts.
@@ -124,6 +125,25 @@ impl SupervisedContainer {
 }
 
 impl ContainerProcess {
+    /// Describes a child that has just been created. `error_pipe` must not block.
+    pub(super) const fn new(
+        pid: Pid,
+        started_us: i64,
+        error_pipe: PipeReader,
+        status_pipe: Option<PipeReader>,
+    ) -> Self {
+        Self {
+            pid,
+            started_us,
+            error_pipe: Some(error_pipe),
+            message: Vec::new(),
+            status_pipe,
+            hook: None,
+            start_error: None,
+            deferred_exit: None,
+        }
+    }
+
     /// Reads the launch error pipe. Returns true at EOF, which means that the process has either
     /// executed the command or reported an error.
     pub(super) fn poll_launch(&mut self) -> bool {
@@ -150,16 +170,7 @@ impl ContainerProcess {
             .status_pipe
             .as_mut()
             .and_then(|status_pipe| read_exit_status(status_pipe).ok());
-        let status = reported.unwrap_or(status);
-        match (self.start_error.take(), status) {
-            (None, status) => ContainerTermination::Terminated(status),
-            (Some(reason), ProcessExit::Exited(code)) if code != 0 => {
-                ContainerTermination::StartFailed(code, reason)
-            }
-            (Some(reason), ProcessExit::Exited(_) | ProcessExit::Signaled(_)) => {
-                ContainerTermination::StartFailed(NOT_EXECUTABLE.into(), reason)
-            }
-        }
+        ContainerTermination::new(reported.unwrap_or(status), self.start_error.take())
     }
 }
 
@@ -170,6 +181,28 @@ fn read_exit_status(status_pipe: &mut PipeReader) -> io::Result<ProcessExit> {
 }
 
 impl ContainerTermination {
+    /// Returns the termination of a process with this status, which may have reported a start error.
+    pub(super) fn new(status: ProcessExit, start_error: Option<String>) -> Self {
+        match (start_error, status) {
+            (None, status) => Self::Terminated(status),
+            (Some(reason), ProcessExit::Exited(code)) if code != 0 => {
+                Self::StartFailed(code, reason)
+            }
+            (Some(reason), ProcessExit::Exited(_) | ProcessExit::Signaled(_)) => {
+                Self::StartFailed(NOT_EXECUTABLE.into(), reason)
+            }
+        }
+    }
+
+    /// Returns the termination of a script that one of Slurm's commands has stopped.
+    pub(super) fn requested(request: &ScriptRequest, stop_signal: i32) -> Self {
+        match request {
+            ScriptRequest::Fail(message) => Self::StartFailed(NOT_FOUND.into(), message.clone()),
+            // The script has not done its work yet, even if it has exited with 0.
+            ScriptRequest::Requeue => Self::Terminated(ProcessExit::Signaled(stop_signal)),
+        }
+    }
+
     /// Returns true if the command exited with code 0.
     pub(super) fn is_success(&self) -> bool {
         *self == Self::Terminated(ProcessExit::Exited(0))

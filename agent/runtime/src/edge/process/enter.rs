@@ -88,7 +88,8 @@ fn find_target(dir: &RunDir, container: &str, command: Vec<String>) -> io::Resul
             format!("there is no process {container:?}"),
         )
     };
-    let plan = plan.ok_or_else(missing)?;
+    let mut plan = plan.ok_or_else(missing)?;
+    plan.remove_index_variables();
     let plan = ProcessPlan {
         command,
         secret_program: None,

@@ -1,11 +1,14 @@
 //! The exit status of a process.
 
+use nix::libc;
 use rustix::process::WaitStatus;
+use serde::{Deserialize, Serialize};
 
+use crate::edge::kernel::raw::ReapedChild;
 use crate::program::NOT_EXECUTABLE;
 
 /// How a process terminated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ProcessExit {
     /// It exited with this code.
     Exited(i32),
@@ -19,6 +22,16 @@ impl From<WaitStatus> for ProcessExit {
         status
             .terminating_signal()
             .map_or_else(code, Self::Signaled)
+    }
+}
+
+impl From<&ReapedChild> for ProcessExit {
+    fn from(child: &ReapedChild) -> Self {
+        if libc::WIFSIGNALED(child.status) {
+            Self::Signaled(libc::WTERMSIG(child.status))
+        } else {
+            Self::Exited(libc::WEXITSTATUS(child.status))
+        }
     }
 }
 

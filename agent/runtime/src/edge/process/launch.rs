@@ -15,6 +15,7 @@ use rustix::stdio;
 use rustix::thread::disable_transparent_huge_pages;
 
 use super::run_markers::RlimitMarker;
+use super::script::launch::OutputCopier;
 use super::steps::UserNamespace;
 use super::{cgroup, init, program, script, steps};
 use crate::IsolationStep;
@@ -22,6 +23,9 @@ use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::{oom_score, resolve};
 use crate::program::NOT_EXECUTABLE;
+
+/// How the message on an error pipe starts if the failure is the host's, and not the command's.
+const SETUP_FAILED: &str = "cannot prepare the command's process: ";
 
 /// The state of a forked child that is about to exec a command.
 #[derive(Debug)]
@@ -45,37 +49,30 @@ impl LaunchStage {
     /// Execs the command. If the exec fails, reports the reason and returns. In the init process of
     /// a PID namespace, this function returns once the command has exited.
     pub(super) fn run(mut self) -> ExitCode {
-        let (code, message) = match self.prepare() {
-            Ok(None) => match script::launch::start(&mut self.plan, self.single_threaded) {
-                Ok(None) => {
-                    claim_terminal();
-                    program::exec_plan(&self.plan, self.plan.argv0.as_ref())
+        match self.prepare() {
+            Ok(None) => {
+                match exec_command(&mut self.plan, self.single_threaded, &mut self.error_pipe) {
+                    Ok(copier) => {
+                        drop(self);
+                        copier.run()
+                    }
+                    Err(code) => code,
                 }
-                Ok(Some(copier)) => {
-                    drop(self);
-                    return copier.run();
-                }
-                Err(e) => (NOT_EXECUTABLE, e.to_string()),
-            },
+            }
             Ok(Some(command)) => {
                 let status_pipe = self.status_pipe.take();
                 let stop_signal = self.plan.stops_children.then_some(self.plan.stop_signal);
                 drop(self);
-                return init::run_init(command, status_pipe, stop_signal);
+                init::run_init(command, status_pipe, stop_signal)
             }
-            Err(e) => {
-                let message = format!("cannot prepare the command's process: {e}");
-                (NOT_EXECUTABLE, message)
-            }
-        };
-        let _nobody_listens = self.error_pipe.write_all(message.as_bytes());
-        ExitCode::from(code)
+            Err(error) => fail_setup(&mut self.error_pipe, &error),
+        }
     }
 
     /// Applies the plan's isolation steps. If the plan has an init process, this process applies
     /// the steps that init and the command share, forks, and returns the child's PID. The child
     /// applies the remaining steps and returns `None`.
-    fn prepare(&self) -> io::Result<Option<Pid>> {
+    pub(super) fn prepare(&self) -> io::Result<Option<Pid>> {
         // The command dies with the supervisor, so that nothing runs unsupervised.
         self.parent.die_with_parent()?;
         reset_oom_score(&self.plan)?;
@@ -147,6 +144,46 @@ impl LaunchStage {
             entered => entered,
         }
     }
+}
+
+/// Execs the command in a process that is isolated. Returns in the parent of a script whose output goes
+/// to files, which must close `error_pipe` before it copies them.
+///
+/// # Errors
+/// This process's exit code. The reason has been written to `error_pipe`.
+pub(super) fn exec_command(
+    plan: &mut ProcessPlan,
+    single_threaded: SingleThreaded,
+    error_pipe: &mut PipeWriter,
+) -> Result<OutputCopier, ExitCode> {
+    let (code, message) = match script::launch::start(plan, single_threaded) {
+        Ok(Some(copier)) => return Ok(copier),
+        Ok(None) => {
+            claim_terminal();
+            program::exec_plan(plan, plan.argv0.as_ref())
+        }
+        // The kernel has refused a fork.
+        Err(e) if e.kind() == ErrorKind::WouldBlock => return Err(fail_setup(error_pipe, &e)),
+        Err(e) => (NOT_EXECUTABLE, e.to_string()),
+    };
+    let _nobody_listens = error_pipe.write_all(message.as_bytes());
+    Err(ExitCode::from(code))
+}
+
+/// Reports that this process could not be created or isolated, and returns its exit code.
+pub(super) fn fail_setup(error_pipe: &mut PipeWriter, error: &io::Error) -> ExitCode {
+    let _nobody_listens = error_pipe.write_all(setup_failure(error).as_bytes());
+    ExitCode::from(NOT_EXECUTABLE)
+}
+
+/// Returns the message of [`fail_setup`].
+pub(super) fn setup_failure(error: &io::Error) -> String {
+    format!("{SETUP_FAILED}{error}")
+}
+
+/// Whether [`fail_setup`] has written this message to an error pipe.
+pub(super) fn is_setup_failure(message: &str) -> bool {
+    message.starts_with(SETUP_FAILED)
 }
 
 /// The descriptors that become a command's stdin, stdout and stderr.

@@ -13,7 +13,6 @@ mod signals;
 mod stdio;
 mod termination_message;
 
-use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::process::ExitCode;
@@ -25,16 +24,18 @@ use rustix::process::{Pid, WaitOptions, wait};
 
 use self::directives::DirectedRun;
 use self::hooks::HookProcess;
+pub(super) use self::results::SYNC_FAILED_CODE;
 pub use self::results::sync_result_volumes;
-use self::script::SupervisedScript;
+pub(super) use self::script::{SupervisedScript, send_time_limit_signal};
 use self::stdio::{ContainerStdio, StdioOverride};
 use super::cgroup::{ForkWatch, OomWatch};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
 use super::launch::{LaunchStage, LaunchStdio};
 use super::pid_namespace::PidNamespaces;
+use super::pilot::LauncherStage;
 use super::steps::UserNamespace;
-use super::supervise::log_run_error;
+use super::supervise::{announce_start, log_run_error};
 use super::{freezer, plain, spawn, steps};
 use crate::container_spec::{LifecyclePolicy, RunDirectives};
 use crate::edge::files::output::pump::LogPump;
@@ -48,7 +49,7 @@ use crate::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
 const TERMINAL_RETRY_MS: u64 = 20;
 
 /// How often the supervisor of a frozen run checks that the agent is alive. Few runs are frozen.
-const FREEZE_CHECK_MS: u64 = 250;
+pub(super) const FREEZE_CHECK_MS: u64 = 250;
 
 /// The age at which a run gets an [`OomWatch`]. A shorter run does not pay for one.
 const OOM_WATCH_DELAY_MS: u64 = 1_000;
@@ -105,17 +106,20 @@ pub(super) enum ForkedChild {
     Command(Box<LaunchStage>),
     /// A lifecycle hook.
     Hook(Box<HookProcess>),
+    /// The process that starts a pilot's indexes.
+    Launcher(Box<LauncherStage>),
 }
 
 impl ForkedChild {
     /// Runs the child. Returns when it has finished or failed to exec.
     pub(super) fn run(self, dir: &RunDir) -> ExitCode {
-        let done = match self {
+        let (role, done) = match self {
             Self::Command(stage) => return stage.run(),
-            Self::Hook(hook) => hook.run(),
+            Self::Hook(hook) => ("lifecycle hook", hook.run()),
+            Self::Launcher(stage) => ("launcher", stage.run()),
         };
         done.unwrap_or_else(|error| {
-            log_run_error(dir, &format!("lifecycle hook failed: {error}"));
+            log_run_error(dir, &format!("{role} failed: {error}"));
             ExitCode::FAILURE
         })
     }
@@ -286,16 +290,12 @@ impl<'a> SupervisedRun<'a> {
                 status_pipe,
             }));
         };
-        container.process = Some(ContainerProcess {
+        container.process = Some(ContainerProcess::new(
             pid,
             started_us,
-            error_pipe: Some(failure),
-            message: Vec::new(),
-            status_pipe: status_reader,
-            hook: None,
-            start_error: None,
-            deferred_exit: None,
-        });
+            failure,
+            status_reader,
+        ));
         Ok(None)
     }
 
@@ -445,10 +445,8 @@ impl<'a> SupervisedRun<'a> {
         self.record_start(Started { pid, ticks, at_us })
     }
 
-    /// Records the run's start, and notifies a waiting agent by closing stdout.
     fn record_start(&mut self, started: Started) -> io::Result<()> {
-        self.dir.write_pid(&started)?;
-        rustix::stdio::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
+        announce_start(self.dir, &started)?;
         self.started = Some(started);
         Ok(())
     }

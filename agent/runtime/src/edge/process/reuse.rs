@@ -38,6 +38,9 @@ pub(super) fn may_share_supervisor(dir: &RunDir, spec: &RunSpec) -> io::Result<b
         let is_shareable = |step| is_unconfined(step) || matches!(step, IsolationStep::Root(_));
         return Ok(!dir.has_plans()? && spec.steps.iter().all(is_shareable));
     };
+    if run.is_pilot {
+        return Ok(false);
+    }
     // Without cgroups, the processes of containers are found through their supervisor.
     if run.containers.len() != 1 || spec.cgroups.is_empty() {
         return Ok(false);

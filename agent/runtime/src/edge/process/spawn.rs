@@ -6,7 +6,7 @@
 //! repeats the failure with its message, or runs a script that has no shebang line.
 
 use std::ffi::CString;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use rustix::process::{Pid, chdir};
@@ -39,7 +39,7 @@ pub(super) fn try_spawn(
     let had_no_huge_pages = transparent_huge_pages_are_disabled().unwrap_or(false);
     let child = single_threaded.vfork(&|| {
         if spawn.isolate(stdio, parent).is_ok() {
-            spawn.exec(&arguments);
+            arguments.exec_first(&spawn.candidates);
         }
     });
     // This setting belongs to the address space, so the child has changed the supervisor's too.
@@ -108,14 +108,5 @@ impl<'a> PreparedSpawn<'a> {
         launch::claim_terminal();
         launch::restore_huge_pages();
         Ok(chdir(&*self.working_dir)?)
-    }
-
-    /// Runs in the child. Only returns on failure.
-    fn exec(&self, arguments: &ExecArguments<'_>) {
-        for file in &self.candidates {
-            if arguments.exec(file).kind() != ErrorKind::NotFound {
-                return;
-            }
-        }
     }
 }

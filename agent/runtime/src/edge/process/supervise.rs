@@ -8,7 +8,9 @@
 //! itself normally forked by `process/fork_server.rs`.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::num::NonZeroU64;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,14 +22,14 @@ use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
 
 use super::container::ContainerTermination;
 use super::process_set::{ForkedChild, SupervisedRun};
-use super::{cgroup, enter, fork_server, kill, reuse};
+use super::{cgroup, enter, fork_server, kill, pilot, reuse};
 use crate::edge::files::is_disk_full;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
 use crate::edge::kernel::signals::{self, SupervisorSignals};
 use crate::edge::kernel::{clock, procs, readonly_exe};
 use crate::script::ScriptRequest;
-use crate::{ExitCause, OomScope, RunExit, RunSpec, StopReason};
+use crate::{ExitCause, OomScope, RunExit, RunSpec, Started, StopReason};
 
 /// Exit code if another supervisor has claimed the run.
 const EXIT_ALREADY_CLAIMED: u8 = 75;
@@ -142,6 +144,15 @@ fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<Su
     if !dir.claim(&claim)? {
         return Ok(SuperviseOutcome::Exit(EXIT_ALREADY_CLAIMED.into()));
     }
+    if spec.is_pilot() {
+        let end = match pilot::supervise(dir, &spec, single_threaded, signals) {
+            ControlFlow::Break(child) => return Ok(SuperviseOutcome::Forked(child)),
+            ControlFlow::Continue(end) => end,
+        };
+        kill_exec_processes(dir, &spec);
+        write_exit_record(dir, &end)?;
+        return Ok(SuperviseOutcome::Exit(ExitCode::SUCCESS));
+    }
     let end = match SupervisedRun::new(dir, &spec, single_threaded, signals) {
         Ok(mut process_set) => {
             if let Some(child) = process_set.run()? {
@@ -170,6 +181,14 @@ fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<Su
         }
     }
     Ok(SuperviseOutcome::Exit(ExitCode::SUCCESS))
+}
+
+/// Records the run's start, and notifies a waiting agent by closing stdout.
+pub(super) fn announce_start(dir: &RunDir, started: &Started) -> io::Result<()> {
+    dir.write_pid(started)?;
+    Ok(rustix::stdio::dup2_stdout(
+        File::options().write(true).open("/dev/null")?,
+    )?)
 }
 
 /// Kills all leftover processes and returns the run's exit record.
@@ -240,7 +259,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
 ///
 /// This process is a subreaper, so it inherits all orphans. Once it has no children, it therefore
 /// has no descendants in any session or process group.
-fn kill_descendants(cgroups: &[PathBuf]) {
+pub(super) fn kill_descendants(cgroups: &[PathBuf]) {
     let me = getpid().as_raw_nonzero().get();
     loop {
         match wait(WaitOptions::NOHANG) {

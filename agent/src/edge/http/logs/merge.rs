@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use runtime::edge::files::segments::LogSegments;
 
+use super::pending::StreamReader;
 use super::reader::SegmentReader;
 use super::{CHUNK_BYTES, LogReadOptions, LogStreamSelector};
 
@@ -15,10 +16,11 @@ const CLOCK_STEP_MIN_NS: i64 = 1_000_000_000;
 
 /// Reads the selected output streams of one process as a single log. All methods block.
 #[derive(Debug)]
-pub(super) struct LogMerger {
-    pub(super) readers: Vec<SegmentReader>,
+pub(super) struct LogMerger<Reader = SegmentReader> {
+    pub(super) readers: Vec<Reader>,
     options: LogReadOptions,
-    instances: LogInstances,
+    /// A pilot has none.
+    instances: Option<LogInstances>,
     /// The reader whose last line is incomplete.
     in_line: Option<usize>,
     /// Lines to skip, because each reader starts at its own last `tailLines` lines.
@@ -40,8 +42,23 @@ impl LogMerger {
             });
             SegmentReader::open(outputs[stream].clone(), options, range)
         });
+        Self::new(
+            readers.collect::<io::Result<_>>()?,
+            Some(instances),
+            options,
+        )
+    }
+}
+
+impl<Reader: StreamReader> LogMerger<Reader> {
+    /// Merges readers that are at their start positions, one for each selected stream.
+    pub(super) fn new(
+        readers: Vec<Reader>,
+        instances: Option<LogInstances>,
+        options: LogReadOptions,
+    ) -> io::Result<Self> {
         let mut merger = Self {
-            readers: readers.collect::<io::Result<_>>()?,
+            readers,
             options,
             instances,
             in_line: None,
@@ -59,7 +76,7 @@ impl LogMerger {
     /// Counts the lines from the start position on.
     fn count_lines(&self) -> io::Result<u64> {
         let mut copy = Self {
-            readers: self.readers.iter().map(SegmentReader::duplicate).collect(),
+            readers: self.readers.iter().map(Reader::duplicate).collect(),
             instances: self.instances.clone(),
             ..*self
         };
@@ -77,16 +94,19 @@ impl LogMerger {
     /// Returns true if the log has no more than what [`Self::read`] returns from now on.
     pub(super) fn is_complete(&mut self) -> io::Result<bool> {
         self.update_end()?;
-        Ok(self.is_at_limit() || self.readers.iter().all(|reader| reader.end.is_some()))
+        let has_end = |reader: &mut Reader| reader.pending().end.is_some();
+        Ok(self.is_at_limit() || self.readers.iter_mut().all(has_end))
     }
 
     /// Returns what the readers have found to be missing since the last call.
     pub(super) fn take_gaps(&mut self) -> Vec<String> {
         let readers = self.readers.iter_mut();
-        readers.flat_map(|reader| reader.gaps.drain(..)).collect()
+        readers
+            .flat_map(|reader| reader.pending().gaps.drain(..))
+            .collect()
     }
 
-    const fn is_at_limit(&self) -> bool {
+    pub(super) const fn is_at_limit(&self) -> bool {
         self.bytes_left == 0
     }
 
@@ -136,11 +156,12 @@ impl LogMerger {
     /// Like [`Self::next_text`], always with the time, and with the index of the reader.
     pub(super) fn next_part(&mut self) -> io::Result<Option<(Timestamp, usize, Bytes)>> {
         self.fill()?;
-        let pending = self.readers.iter().enumerate();
-        let pending = pending.filter_map(|(index, reader)| Some((reader.next_time_us()?, index)));
+        let pending = self.readers.iter_mut().enumerate();
+        let pending =
+            pending.filter_map(|(index, reader)| Some((reader.pending().next_time_us()?, index)));
         let next = pending.min_by_key(|&(time_us, index)| (Some(index) != self.in_line, time_us));
         Ok(next.and_then(|(_, index)| {
-            let (time_ns, text) = self.readers[index].take_line()?;
+            let (time_ns, text) = self.readers[index].pending().take_line()?;
             self.in_line = (!text.ends_with(b"\n")).then_some(index);
             Some((self.distinct_time(time_ns), index, text))
         }))
@@ -161,8 +182,9 @@ impl LogMerger {
     /// Reads more output if a reader has run out. An idle stream is only read after the other one
     /// was, and not for every line.
     fn fill(&mut self) -> io::Result<()> {
-        let has_output = |reader: &SegmentReader| reader.next_time_us().is_some();
-        if self.readers.iter().any(has_output) && !self.readers.iter().any(SegmentReader::ran_out) {
+        let has_output = |reader: &mut Reader| reader.pending().next_time_us().is_some();
+        let ran_out = |reader: &mut Reader| reader.pending().ran_out();
+        if self.readers.iter_mut().any(has_output) && !self.readers.iter_mut().any(ran_out) {
             return Ok(());
         }
         // Repeat until no reader finds more. Otherwise one could have output that is newer than
@@ -192,21 +214,24 @@ impl LogMerger {
         else {
             return Ok(());
         };
-        let all = self.instances.read()?;
+        let Some(instances) = &self.instances else {
+            return Ok(());
+        };
+        let all = instances.read()?;
         let is_own = |instance: &&LogInstance| instance.number == own.number;
         own.end = all
             .iter()
             .find(is_own)
             .map_or(Some(own.start), |now| now.end);
         for (reader, &stream) in self.readers.iter_mut().zip(streams(self.options.stream)) {
-            reader.end = own.end.map(|end| end[stream]);
+            reader.pending().end = own.end.map(|end| end[stream]);
         }
         Ok(())
     }
 }
 
 /// Returns the indexes of the selected streams in a pair of stdout and stderr.
-const fn streams(selector: LogStreamSelector) -> &'static [usize] {
+pub(super) const fn streams(selector: LogStreamSelector) -> &'static [usize] {
     match selector {
         LogStreamSelector::Stdout => &[0],
         LogStreamSelector::Stderr => &[1],

@@ -1,14 +1,14 @@
 //! Reads the segments of one rotated log as a single file.
 
-use std::collections::VecDeque;
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
-use std::{io, mem};
 
 use bytes::Bytes;
 use runtime::edge::files::segments::{LogPosition, LogSegments};
 use runtime::edge::files::time_index::{self, LogTimeEntry};
 
+use super::pending::{LinesBackwards, PendingOutput, StreamReader};
 use super::{CHUNK_BYTES, LogReadOptions};
 
 /// A read position in one rotated log.
@@ -17,8 +17,6 @@ pub(super) struct SegmentReader {
     pub(super) segments: LogSegments,
     /// Whether the current segment is being watched for changes.
     pub(super) is_watched: bool,
-    /// The position at which the log ends for this reader, if it does.
-    pub(super) end: Option<LogPosition>,
     number: u32,
     file: Option<File>,
     offset: u64,
@@ -26,20 +24,7 @@ pub(super) struct SegmentReader {
     start: LogPosition,
     /// The last segment in which it has found that output was dropped or deleted.
     dropped_in: Option<u32>,
-    /// What it has found to be missing, as sentences for the user.
-    pub(super) gaps: Vec<String>,
-    /// Output that was read but not yet taken.
-    pending: VecDeque<LogSpan>,
-    /// Whether the last read found no output.
-    is_idle: bool,
-}
-
-/// Consecutive bytes of a log that have the same entry in the time index.
-#[derive(Debug)]
-struct LogSpan {
-    start: LogPosition,
-    entry: LogTimeEntry,
-    bytes: Bytes,
+    pending: PendingOutput,
 }
 
 /// Why a segment does not exist any more.
@@ -72,7 +57,7 @@ impl SegmentReader {
         let mut reader = Self::at(segments, begin.max((first, 0)), end);
         if first > 1 && wants_older {
             let name = reader.segments.name();
-            reader.gaps.push(format!(
+            reader.pending.gaps.push(format!(
                 "the beginning of {name} is missing: its files before number {first} were removed, {REMOVED}"
             ));
         }
@@ -83,73 +68,29 @@ impl SegmentReader {
         Self {
             segments,
             is_watched: false,
-            end,
             number,
             file: None,
             offset,
             start: (number, offset),
             dropped_in: None,
-            gaps: Vec::new(),
-            pending: VecDeque::new(),
-            is_idle: false,
+            pending: PendingOutput::ending_at(end),
         }
-    }
-
-    /// Returns another reader at the position of this one, which has not read anything yet.
-    pub(super) fn duplicate(&self) -> Self {
-        Self::at(self.segments.clone(), (self.number, self.offset), self.end)
     }
 
     /// Returns the position of the next byte that is taken.
     pub(super) fn position(&self) -> LogPosition {
         self.pending
-            .front()
-            .map_or((self.number, self.offset), |span| span.start)
+            .position()
+            .unwrap_or((self.number, self.offset))
     }
 
-    /// Returns the time of the next pending byte, or `None` if there is none before the end.
-    pub(super) fn next_time_us(&self) -> Option<i64> {
-        let span = self.pending.front()?;
-        let is_inside = self.end.is_none_or(|end| span.start < end);
-        is_inside.then_some(span.entry.time_us)
-    }
-
-    /// Takes the pending bytes up to the end of their line, with their Unix time in nanoseconds. The
-    /// line may continue in the next span.
-    pub(super) fn take_line(&mut self) -> Option<(i64, Bytes)> {
-        let span = self.pending.front_mut()?;
-        let time_ns = span.entry.time_ns_at(span.start.1);
-        let newline = span.bytes.iter().position(|byte| *byte == b'\n');
-        let mut length = newline.map_or(span.bytes.len(), |at| at + 1);
-        if let Some((_, end)) = self.end.filter(|end| end.0 == span.start.0) {
-            let left = usize::try_from(end.saturating_sub(span.start.1));
-            length = length.min(left.unwrap_or(length));
-        }
-        let line = span.bytes.split_to(length);
-        span.start.1 += length as u64;
-        if span.bytes.is_empty() {
-            self.pending.pop_front();
-        }
-        Some((time_ns, line))
-    }
-
-    /// Returns true if all pending output is taken, and the log may have more.
-    pub(super) fn ran_out(&self) -> bool {
-        self.pending.is_empty() && !self.is_idle
-    }
-
-    /// Reads more output if none is pending. Returns true if it read any.
-    pub(super) fn fill(&mut self) -> io::Result<bool> {
-        if !self.pending.is_empty() {
-            return Ok(false);
-        }
+    fn read_spans(&mut self) -> io::Result<()> {
         let chunk = self.read()?;
-        self.is_idle = chunk.is_empty();
         if chunk.is_empty() {
-            return Ok(false);
+            return Ok(());
         }
         let Some(file) = self.file.as_ref() else {
-            return Ok(false);
+            return Ok(());
         };
 
         // The index is read after the chunk, because it is written before it.
@@ -163,7 +104,6 @@ impl SegmentReader {
             },
         };
         let mut rest = chunk;
-        let spans_before = self.pending.len();
         for next in entries.iter().skip(1) {
             let length = usize::try_from(next.offset.saturating_sub(self.offset));
             let bytes = rest.split_to(length.unwrap_or(usize::MAX).min(rest.len()));
@@ -171,21 +111,17 @@ impl SegmentReader {
             entry = *next;
         }
         // If there are more entries than were read, the rest of the chunk is read again later.
-        if entries.len() < SPANS_MAX || self.pending.len() == spans_before {
+        if entries.len() < SPANS_MAX || self.pending.is_empty() {
             self.push_span(entry, rest);
         }
-        Ok(true)
+        Ok(())
     }
 
     fn push_span(&mut self, entry: LogTimeEntry, bytes: Bytes) {
         if !bytes.is_empty() {
             let start = (self.number, self.offset);
             self.offset += bytes.len() as u64;
-            self.pending.push_back(LogSpan {
-                start,
-                entry,
-                bytes,
-            });
+            self.pending.push(start, entry, bytes);
         }
     }
 
@@ -203,7 +139,8 @@ impl SegmentReader {
             if count == 0 {
                 if self.dropped_in != Some(self.number) && self.has_dropped_output() {
                     self.dropped_in = Some(self.number);
-                    self.gaps
+                    self.pending
+                        .gaps
                         .push(self.gap("the agent's disk was full or failed"));
                 }
                 if self.segments.is_active(file)? {
@@ -211,7 +148,7 @@ impl SegmentReader {
                         return Ok(Bytes::new());
                     }
                     // The command truncated its own log file, so start over.
-                    self.gaps.push(self.gap("its file was truncated"));
+                    self.pending.gaps.push(self.gap("its file was truncated"));
                     self.offset = 0;
                     continue;
                 }
@@ -231,7 +168,7 @@ impl SegmentReader {
     /// Whether the writer has dropped output in this reader's part of the current segment.
     fn has_dropped_output(&self) -> bool {
         let dropped = self.segments.dropped_at(self.number);
-        dropped.is_some_and(|at| self.start <= at && self.end.is_none_or(|end| at <= end))
+        dropped.is_some_and(|at| self.start <= at && self.pending.end.is_none_or(|end| at <= end))
     }
 
     fn gap(&self, why: &str) -> String {
@@ -253,19 +190,41 @@ impl SegmentReader {
                 && !self.segments.active().exists()
             {
                 self.dropped_in = Some(number);
-                self.gaps.push(self.gap("its file was deleted"));
+                self.pending.gaps.push(self.gap("its file was deleted"));
             }
             return Ok(false);
         }
         if number > self.number {
-            if self.end.is_none_or(|end| (self.number, self.offset) < end) {
+            if self
+                .pending
+                .end
+                .is_none_or(|end| (self.number, self.offset) < end)
+            {
                 let why = format!("it was removed before it could be sent, {REMOVED}");
-                self.gaps.push(self.gap(&why));
+                self.pending.gaps.push(self.gap(&why));
             }
             (self.number, self.offset) = (number, 0);
         }
         self.is_watched = false;
         Ok(true)
+    }
+}
+
+impl StreamReader for SegmentReader {
+    fn pending(&mut self) -> &mut PendingOutput {
+        &mut self.pending
+    }
+
+    fn read_more(&mut self) -> io::Result<()> {
+        self.read_spans()
+    }
+
+    fn duplicate(&self) -> Self {
+        Self::at(
+            self.segments.clone(),
+            (self.number, self.offset),
+            self.pending.end,
+        )
     }
 }
 
@@ -278,33 +237,30 @@ fn tail_position(
 ) -> io::Result<LogPosition> {
     let end = end.unwrap_or((u32::MAX, 0));
     let mut begin = (0, 0);
-    let mut left = lines;
-    let mut is_last_byte = true;
+    let mut counter = LinesBackwards::new(lines);
     let numbers = segments.numbers()?.into_iter().rev();
     for number in numbers.filter(|number| *number <= end.0) {
         let Some(file) = segments.open(number)? else {
             continue;
         };
         let (_, length) = end.min((number, file.metadata()?.len()));
-        if left == 0 {
+        if lines == 0 {
             // Zero lines were requested, so start at the end.
             return Ok((number, length));
         }
         begin = (number, 0);
-        if let Some(offset) = count_lines_backwards(&file, length, &mut left, &mut is_last_byte)? {
+        if let Some(offset) = count_lines_backwards(&file, length, &mut counter)? {
             return Ok((number, offset));
         }
     }
     Ok(begin)
 }
 
-/// Scans a log segment backwards from its end, decrementing `left` for each line. Returns the
-/// offset at which `left` reaches zero.
+/// Scans a log segment backwards from its end. Returns the offset of the line that `counter` looks for.
 fn count_lines_backwards(
     file: &File,
     length: u64,
-    left: &mut u64,
-    is_last_byte: &mut bool,
+    counter: &mut LinesBackwards,
 ) -> io::Result<Option<u64>> {
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut end = length;
@@ -312,15 +268,8 @@ fn count_lines_backwards(
         let begin = end.saturating_sub(CHUNK_BYTES as u64);
         let part = &mut buffer[..usize::try_from(end - begin).unwrap_or(CHUNK_BYTES)];
         file.read_exact_at(part, begin)?;
-        for (index, byte) in part.iter().enumerate().rev() {
-            // The log's final newline does not start a line.
-            let ends_output = mem::take(is_last_byte);
-            if *byte == b'\n' && !ends_output {
-                *left -= 1;
-                if *left == 0 {
-                    return Ok(Some(begin + index as u64 + 1));
-                }
-            }
+        if let Some(index) = counter.find_start(part) {
+            return Ok(Some(begin + index as u64));
         }
         end = begin;
     }

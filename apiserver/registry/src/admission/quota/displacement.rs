@@ -1,31 +1,28 @@
-//! Makes space for a write that a quota would refuse because of ended or waiting work
+//! Makes space for a write that a quota would refuse because of ended work
 //! (docs/decisions/087-history.md). In this order:
 //!
-//! 1. The oldest ended runs that no manifest describes are removed.
+//! 1. The oldest ended runs that no manifest describes become rows of a RunHistory.
 //! 2. Ended work that must stay is left out of the count, up to a ceiling.
-//! 3. Waiting Pods of arrays are removed. Their Jobs create them again later.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::kinds::GROUP;
+use manifests::kinds::run_history::RunHistory;
 use manifests::resources::Milli;
-use manifests::workload::JOB_FINALIZER;
 use objects::object::ObjectText;
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object, partial};
 use serde_json::Value;
-use store::Revision;
 
 use super::displacement_plan::{DisplacedWork, DisplacementPlan, NamespaceDisplacement};
-use super::scopes::QuotaScopes;
+use super::measure::units;
+use super::task_rows::may_write_rows;
 use super::work_index::{HistoryMeasure, WorkIndex};
 use super::work_record::{WorkRecord, WorkRecordKind, parents, pod_key};
 use super::{
-    ExceededLimit, QuotaChange, QuotaFields, QuotaMeasure, QuotaSpecFields, TaskQuotaUsage,
-    set_status_amount, stored_usage,
+    ExceededLimit, QuotaChange, QuotaFields, QuotaMeasure, QuotaSpecFields, set_status_amount,
 };
 use crate::staged_txn::StagedTxn;
 
@@ -33,13 +30,17 @@ use crate::staged_txn::StagedTxn;
 /// it in steps, so that no transaction is large.
 const REMOVALS_MAX: usize = 16;
 
+/// The most tasks that go with their Job or Framework, in one transaction. It is the size of the largest
+/// gang. An owner with more stays until enough of them have given way by themselves.
+const MEMBERS_MAX: usize = 256;
+
 /// How long a new object stays, which decides how much history it may disregard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewWorkClass {
     /// A user's manifest. It is the first to be refused, so that the user learns what to delete while
     /// everything else still starts.
     Applied,
-    /// A Pod, a run of `stoa run`, a Mesos task, or what a controller creates.
+    /// A Pod, a pilot, a run of `stoa run`, a Mesos task, or what a controller creates.
     Run,
     /// A Pod that always restarts, and so adds nothing to the history.
     Service,
@@ -51,8 +52,6 @@ pub(crate) struct NewWork<'a> {
     pub(crate) plan: &'a DisplacementPlan,
     pub(crate) namespace: &'a str,
     pub(crate) class: NewWorkClass,
-    /// The key of a Pod's Job.
-    pub(crate) job: Option<Bytes>,
 }
 
 /// The search for victims under one entry of one quota. Amounts are in thousandths.
@@ -64,11 +63,12 @@ struct SpaceSearch<'a> {
     quota: &'a Bytes,
     spec: QuotaSpecFields,
     exceeded: &'a ExceededLimit<'a>,
+    measure: HistoryMeasure,
     freed: i64,
 }
 
 impl NewWork<'_> {
-    /// Records what the index cannot know yet: the write's parents, and a Job's new Pod.
+    /// Records what the index cannot know yet: the write's parents.
     pub(crate) fn announce(&self, change: &QuotaChange<'_>) {
         self.plan.with(self.namespace, |planned| {
             let parents = parents((change.group, change.plural), self.namespace, change.new);
@@ -80,8 +80,6 @@ impl NewWork<'_> {
                 let name = metadata::text(change.new, "name");
                 let key = keys::object(change.group, change.plural, Some(self.namespace), name);
                 planned.needed.insert(key);
-            } else if let Some(job) = &self.job {
-                *planned.new_pods.entry(job.clone()).or_default() += 1;
             }
         });
     }
@@ -113,9 +111,10 @@ impl NewWork<'_> {
     ) -> Result<(), String> {
         #[cfg(test)]
         let _reads = crate::testing::UnorderedReads::enter();
-        let history = HistoryMeasure::of(exceeded.measure);
-        let may_fit = exceeded.added <= exceeded.limit;
-        if !may_fit || history.is_none() && !exceeded.measure.is_of_tasks() {
+        let Some(measure) = HistoryMeasure::of(exceeded.measure) else {
+            return Err(String::new());
+        };
+        if exceeded.added > exceeded.limit {
             return Err(String::new());
         }
         let QuotaFields { spec, .. } = partial::read(&staged.read(quota).unwrap_or_default());
@@ -137,6 +136,7 @@ impl NewWork<'_> {
                 quota,
                 spec,
                 exceeded,
+                measure,
                 freed: 0,
             };
             let result = search.run();
@@ -148,15 +148,17 @@ impl NewWork<'_> {
 
 impl SpaceSearch<'_> {
     fn run(&mut self) -> Result<(), String> {
-        if let Some(measure) = HistoryMeasure::of(self.exceeded.measure) {
-            self.remove_ended(measure);
+        // If other objects exceed the limit, no removal helps, and a refusal need not try them all.
+        let may_fit =
+            self.total() - self.index.tally(self.measure).ended <= self.exceeded.limit.get();
+        if may_fit && may_write_rows(self.staged.view()) {
+            self.remove_ended();
         }
-        while !self.is_admitted() {
-            if !self.remove_waiting() {
-                return Err(self.advice());
-            }
+        if self.is_admitted() {
+            Ok(())
+        } else {
+            Err(self.ended_work_advice() + &self.rows_advice())
         }
-        Ok(())
     }
 
     /// The usage with the write, and without the victims.
@@ -169,16 +171,13 @@ impl SpaceSearch<'_> {
         if self.total() <= limit {
             return true;
         }
-        let Some(measure) = HistoryMeasure::of(self.exceeded.measure) else {
-            return false;
-        };
-        let is_bytes = measure == HistoryMeasure::StoredBytes;
+        let is_bytes = self.measure == HistoryMeasure::StoredBytes;
         // A quota that does not count Tasks was written for Kubernetes, where a count is never exceeded.
         if !is_bytes && !self.spec.hard.contains_key("count/tasks.stoa.dev") {
             return false;
         }
 
-        let tally = self.index.tally(measure);
+        let tally = self.index.tally(self.measure);
         let disregarded = match self.work.class {
             NewWorkClass::Applied => tally.displaceable + tally.kept_pods,
             NewWorkClass::Run | NewWorkClass::Service => tally.ended,
@@ -191,91 +190,65 @@ impl SpaceSearch<'_> {
         is_bounded && self.total() - disregarded <= limit
     }
 
-    fn remove_ended(&mut self, measure: HistoryMeasure) {
+    fn remove_ended(&mut self) {
         let limit = self.exceeded.limit.get();
-        let oldest_first = self.index.tally(measure).oldest_first.clone();
-        let mut removals = 0;
+        let oldest_first = self.index.tally(self.measure).oldest_first.clone();
+        let earlier_victims = self.planned.victims.len();
         for (_, key) in &oldest_first {
-            // If other objects fill the quota, the oldest run may have only just ended. Its user still
-            // wants the result and the log, so the newest runs keep a tenth of the limit if they can.
-            let is_recent = self.index.tally(measure).displaceable <= limit / 10;
+            // If other objects fill the quota, the oldest run may have only just ended. Its user may still
+            // wait for its Task, so the newest runs keep a tenth of the limit if they can.
+            let is_recent = self.index.tally(self.measure).displaceable <= limit / 10;
+            let removals = self.planned.victims.len() - earlier_victims;
             let may_stop = is_recent || removals >= REMOVALS_MAX;
             if self.total() <= limit || may_stop && self.is_admitted() {
                 return;
             }
-            removals += usize::from(self.try_remove(key).is_some());
+            self.try_remove(key);
         }
     }
 
-    /// Removes a waiting Pod of the array that has the most. Returns false if none gives way.
-    fn remove_waiting(&mut self) -> bool {
-        let waiting = self.index.waiting.clone();
-        let mut arrays = Vec::from_iter(waiting.iter());
-        arrays.retain(|(job, pods)| self.may_take_from(job, pods.len()));
-        arrays.sort_by_key(|(job, pods)| (Reverse(pods.len()), self.created_at(job)));
-        // The Pods of an array are alike, so if its last one frees nothing, none does.
-        arrays
-            .into_iter()
-            .filter_map(|(_, pods)| pods.get_max())
-            .any(|(_, key)| self.try_remove(key).is_some())
-    }
-
-    /// Whether the write may displace one of an array's `count` waiting Pods.
-    fn may_take_from(&self, array: &Bytes, count: usize) -> bool {
-        let Some(job) = &self.work.job else {
-            return true;
-        };
-        if !self.index.member_policy(job).waiting_give_way {
-            return true;
-        }
-        let new_pods = self.planned.new_pods.get(job).copied().unwrap_or(0);
-        let wanted = self.index.waiting.get(job).map_or(0, |pods| pods.len()) + new_pods;
-        // Arrays share the space evenly. If there is not even one place for each, a new array must still
-        // get to try. The older one cannot take the place back, or the two would never stop.
-        count > wanted || wanted == 1 && self.created_at(array) < self.created_at(job)
-    }
-
-    fn created_at(&self, key: &Bytes) -> Option<Revision> {
-        Some(self.index.record(key)?.create_revision)
-    }
-
-    /// Makes the object a victim, unless it must stay or frees nothing. Its revision guards the commit,
-    /// so a concurrent rerun or binding wins.
+    /// Makes the object a victim, unless it must stay. The tasks of a Job or Framework become victims too,
+    /// because the controllers would delete them without rows.
     fn try_remove(&mut self, key: &Bytes) -> Option<()> {
-        let record = Arc::clone(self.index.record(key)?);
-        if record.is_held || self.planned.needed.contains(key) || self.index.is_needed(key, &record)
-        {
+        let members = self.index.members(key).take(MEMBERS_MAX + 1);
+        let mut keys = Vec::from_iter(members.cloned());
+        if keys.len() > MEMBERS_MAX || self.index.is_needed(key, self.index.record(key)?) {
             return None;
         }
-        let has_ended = record.ended_at.is_some();
-        let mut usage = TaskQuotaUsage::default();
-        if !has_ended {
-            let view = self.staged.view();
-            usage = stored_usage(view, &view.get(key)?);
+        keys.push(key.clone());
+
+        let victims = keys.into_iter().map(|key| self.victim(key));
+        for (victim, record) in victims.collect::<Option<Vec<_>>>()? {
+            let freed_bytes = record.bytes.saturating_sub(record.row_bytes);
+            self.freed += if self.measure == HistoryMeasure::StoredBytes {
+                units(freed_bytes).get()
+            } else {
+                self.measure.amount(&record)
+            };
+            self.planned.freed_bytes += freed_bytes;
+            self.release(&record);
+            self.index.replace(&victim.key, None);
+            self.planned.victims.push(victim);
         }
-        let amount = used_by(&record, &usage, &self.spec, self.exceeded.measure);
-        if amount == 0 {
+        Some(())
+    }
+
+    /// Returns `None` if the request needs the object, or a finalizer holds it. Its revision guards the
+    /// commit, so a concurrent rerun wins.
+    fn victim(&mut self, key: Bytes) -> Option<(DisplacedWork, Arc<WorkRecord>)> {
+        let record = Arc::clone(self.index.record(&key)?);
+        if record.is_held || self.planned.needed.contains(&key) {
             return None;
         }
         let mut pod = None;
         if record.kind == WorkRecordKind::Pod {
-            pod = Some(self.removable_pod(key, &record)?);
+            pod = Some(self.removable_pod(&key, &record)?);
         }
-        if !self.staged.is_at(key, Some(record.revision)) {
+        if !self.staged.is_at(&key, Some(record.revision)) {
             return None;
         }
-
-        self.freed += amount;
-        self.release(&record, &usage);
-        self.index.replace(key, None);
-        self.planned.freed_bytes += record.bytes;
-        self.planned.victims.push(DisplacedWork {
-            key: key.clone(),
-            pod,
-            quota: self.quota.clone(),
-            has_ended,
-        });
-        Some(())
+        let quota = self.quota.clone();
+        Some((DisplacedWork { key, pod, quota }, record))
     }
 
     /// Returns the key of a Task's Pod, if its Job controls it and can do without it.
@@ -290,15 +263,14 @@ impl SpaceSearch<'_> {
             .iter()
             .any(|owner| owner.uid == job_uid);
 
-        // The Job's finalizer keeps a result until it is counted. A waiting Pod has no result.
-        let mut finalizers = pod.finalizers.iter().flatten();
-        let is_held = finalizers.any(|name| name != JOB_FINALIZER || record.ended_at.is_some());
+        // The Job's finalizer keeps a result until it is counted.
+        let is_held = pod.finalizers.is_some_and(|names| !names.is_empty());
         let is_free = is_owned && !is_held && !self.planned.needed.contains(&key);
         (is_free && self.staged.is_at(&key, Some(stored.mod_revision))).then_some(key)
     }
 
     /// Subtracts a victim from all quotas. The store itself totals the bytes.
-    fn release(&mut self, record: &WorkRecord, usage: &TaskQuotaUsage) {
+    fn release(&mut self, record: &WorkRecord) {
         let prefix = keys::object("", QUOTAS, Some(self.work.namespace), "");
         for key in self.staged.keys(&prefix) {
             let Some(quota) = self.staged.read(&key) else {
@@ -309,7 +281,8 @@ impl SpaceSearch<'_> {
             for (name, used) in &status.used {
                 if let Some(measure) = QuotaMeasure::in_quota(name, &spec.hard)
                     && measure != QuotaMeasure::StoredBytes
-                    && let amount @ 1.. = used_by(record, usage, &spec, &measure)
+                    && let Some(history) = HistoryMeasure::of(&measure)
+                    && let amount @ 1.. = history.amount(record)
                 {
                     let used = measure.parse_amount(used).unwrap_or_default();
                     let left = Milli::new(used.get() - amount).unwrap_or_default();
@@ -324,15 +297,11 @@ impl SpaceSearch<'_> {
 
     /// Says what to delete, if ended work takes some of the space. It names no object, because the
     /// writer may have no permission to list them.
-    fn advice(&self) -> String {
-        let Some(measure) = HistoryMeasure::of(self.exceeded.measure) else {
-            return String::new();
-        };
-        let tally = self.index.tally(measure);
-        if tally.ended == 0 {
+    fn ended_work_advice(&self) -> String {
+        if self.index.tally(self.measure).ended == 0 {
             return String::new();
         }
-        let listed = match measure {
+        let listed = match self.measure {
             HistoryMeasure::Tasks | HistoryMeasure::StoredBytes => {
                 "tasks --field-selector status.state=Finished"
             }
@@ -347,20 +316,21 @@ impl SpaceSearch<'_> {
             self.work.namespace
         )
     }
-}
 
-/// Returns what an object uses of one entry of a quota, in thousandths.
-fn used_by(
-    record: &WorkRecord,
-    usage: &TaskQuotaUsage,
-    quota: &QuotaSpecFields,
-    measure: &QuotaMeasure,
-) -> i64 {
-    if let Some(history) = HistoryMeasure::of(measure) {
-        history.amount(record)
-    } else if usage.live && QuotaScopes::of(quota).cover(usage) {
-        measure.usage_of(GROUP, "tasks", Some(usage)).get()
-    } else {
-        0
+    /// Says how to delete rows, if they take some of the stored bytes.
+    fn rows_advice(&self) -> String {
+        let namespace = self.work.namespace;
+        let histories = keys::object(GROUP, "runhistories", Some(namespace), "");
+        if self.measure != HistoryMeasure::StoredBytes
+            || self.staged.stored_keys(&histories).next().is_none()
+        {
+            return String::new();
+        }
+        format!(
+            "; the rows of ended runs count too: `stoa delete job/NAME -n {namespace}` deletes an \
+             array's, and `stoa delete runhistory NAME -n {namespace}` any that \
+             `stoa get runhistories -l {label} -n {namespace}` lists, each with their logs and files",
+            label = RunHistory::HEAD_LABEL
+        )
     }
 }

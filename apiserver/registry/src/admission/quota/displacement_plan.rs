@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use manifests::kinds::Task;
 use store::StoreView;
 
 use super::work_index::WorkIndex;
@@ -30,13 +31,15 @@ pub struct DisplacementPlan {
 /// The part of a [`DisplacementPlan`] in one namespace.
 #[derive(Debug, Default)]
 pub(crate) struct NamespaceDisplacement {
+    /// The members of a Job or Framework come before it.
     pub(crate) victims: Vec<DisplacedWork>,
+    /// Ended Tasks that the request itself deletes, and whose runs are to become rows too.
+    pub(crate) collected: Vec<Task>,
     /// The parents of the objects that the request writes.
     pub(crate) needed: BTreeSet<Bytes>,
     /// The stored work without the victims, from the first shortage on.
     pub(super) index: Option<WorkIndex>,
-    /// How many Pods the request creates for each Job.
-    pub(super) new_pods: BTreeMap<Bytes, usize>,
+    /// The size of the victims, less that of their rows.
     pub(super) freed_bytes: usize,
 }
 
@@ -48,8 +51,6 @@ pub(crate) struct DisplacedWork {
     pub(crate) pod: Option<Bytes>,
     /// The key of the quota that was full.
     pub(crate) quota: Bytes,
-    /// False for a waiting index.
-    pub(crate) has_ended: bool,
 }
 
 impl FullNamespaces {
@@ -90,6 +91,11 @@ impl DisplacementPlan {
                 .entry(namespace.to_owned())
                 .or_default(),
         )
+    }
+
+    /// Has the runs of a Task that the request deletes kept as rows.
+    pub(crate) fn collect(&self, namespace: &str, task: Task) {
+        self.with(namespace, |planned| planned.collected.push(task));
     }
 
     pub(crate) fn take(&self) -> BTreeMap<String, NamespaceDisplacement> {

@@ -21,7 +21,7 @@ pub(crate) enum QuotaMeasure {
     Count(String, String),
     /// Non-terminal tasks.
     Tasks,
-    /// Pods that have not ended.
+    /// Pods and pilots that have not ended.
     Pods,
     /// The sum of the requests of non-terminal tasks.
     Requests(String),
@@ -304,6 +304,7 @@ pub(crate) struct TaskQuotaUsage {
     pub(super) live: bool,
     /// A waiting launch counts only towards the stored bytes. Its binding is charged the rest.
     pub(super) is_waiting_launch: bool,
+    /// It runs a Pod, or is a pilot. Both come from a Pod's spec, so quotas count them alike.
     pub(super) is_pod: bool,
     pub(super) has_deadline: bool,
     pub(super) has_cross_namespace_affinity: bool,
@@ -321,16 +322,17 @@ impl TaskQuotaUsage {
         let json = field!(Task, spec).json(task);
         let is_waiting_launch = is_waiting_launch(task);
         let own: TaskAmounts = partial::read(json);
+        let is_pilot = field!(Task, spec.pilot).is_set(task);
+        let is_pod = spec.pod.is_some() || is_pilot;
         let mut limits = BTreeMap::new();
-        if spec.pod.is_some()
-            && let Some(whole) = decode_spec(task)
-        {
+        if is_pod && let Some(whole) = decode_spec(task) {
             limits = amounts_of(&sizes::limits(&whole));
         }
         limits.extend(amounts(&own.limits));
         Self {
-            is_pod: spec.pod.is_some(),
-            has_deadline: spec.pod.is_some_and(|pod| pod.active_deadline.is_some()),
+            is_pod,
+            has_deadline: spec.pod.is_some_and(|pod| pod.active_deadline.is_some())
+                || is_pilot && field!(Task, spec.max_run_time).is_set(task),
             has_cross_namespace_affinity: names_namespaces(field!(TaskSpec, affinity).json(json)),
             priority_class: None,
             live: !is_waiting_launch && (!status.state.is_terminal() || runs_again(task)),

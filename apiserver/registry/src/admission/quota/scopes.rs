@@ -1,5 +1,5 @@
-//! The scopes of a quota, which restrict it to some Pods. A Task that runs no Pod counts as a Pod
-//! without a deadline and without a priority class.
+//! The scopes of a quota, which restrict it to some Pods. A Task that is neither a Pod's nor a pilot counts
+//! as a Pod without a deadline and without a priority class.
 
 use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
 use manifests::selector::LabelOperator;

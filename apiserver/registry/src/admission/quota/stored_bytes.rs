@@ -124,7 +124,8 @@ fn make_space(
 }
 
 /// Sets [`FULL_ANNOTATION`] on the quota that would refuse a Mesos launch, and removes it from the others.
-/// The allocator withholds offers by it, because only admission knows which work can give way.
+/// By it the allocator withholds offers, and arrays start no further index, because only admission knows
+/// which work can give way.
 pub fn mark_full(staged: &mut StagedTxn, namespace: &str, plan: &DisplacementPlan) {
     let full = quota_refusing_launch(staged, namespace, plan);
     for key in staged.keys(&keys::object("", QUOTAS, Some(namespace), "")) {
@@ -180,7 +181,6 @@ fn quota_refusing_launch(
         plan: &trial_plan,
         namespace,
         class: NewWorkClass::Run,
-        job: None,
     };
     let mut trial = StagedTxn::new(staged.view().clone());
     let is_refused = launch.make_space(&mut trial, &key, &entry).is_err();

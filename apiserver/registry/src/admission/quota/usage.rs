@@ -1,6 +1,7 @@
 //! Counts what the stored objects use of a quota.
 
-use manifests::kinds::GROUP;
+use k8s_openapi::api::batch::v1::Job;
+use manifests::kinds::{GROUP, Task};
 use manifests::resources::Milli;
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object, partial};
@@ -11,6 +12,7 @@ use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage};
 use super::scopes::QuotaScopes;
 use super::usage_by_key::UsageByKey;
 use super::{CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, stored_bytes, sum};
+use crate::field::field;
 use crate::staged_txn::StagedTxn;
 
 /// Usage cached from the last recount, so that the next one parses only changed objects.
@@ -93,17 +95,31 @@ fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli 
     measure::units(view.sizes(&prefix).count())
 }
 
-pub(super) fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
+fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
     let task = object::decode(item);
     let mut usage = TaskQuotaUsage::from_task(&task);
     let [namespace, name] = ["namespace", "name"].map(|field| metadata::text(&task, field));
-    if usage.is_pod
+    if field!(Task, spec.pilot).is_set(&task) {
+        usage.priority_class = pilot_priority_class(view, namespace, &task);
+    } else if usage.is_pod
         && let Some(pod) = view.get(&keys::object("", "pods", Some(namespace), name))
     {
         let class = &object::decode(&pod)["spec"]["priorityClassName"];
         usage.priority_class = class.as_str().map(str::to_owned);
     }
     usage
+}
+
+/// Returns the `priorityClassName` in the template of a pilot's array, or `None` for another task.
+pub(crate) fn pilot_priority_class(
+    view: &StoreView,
+    namespace: &str,
+    task: &Value,
+) -> Option<String> {
+    let name = field!(Task, spec.pilot?.job).text(task)?;
+    let stored = view.get(&keys::object("batch", "jobs", Some(namespace), name))?;
+    let job: Job = object::decode_as(&stored.value)?;
+    job.spec?.template.spec?.priority_class_name
 }
 
 /// Recounts the quotas of a namespace, or `only` one of them. Every charged creation modifies its quota, so if the quota

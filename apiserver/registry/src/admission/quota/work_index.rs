@@ -1,4 +1,4 @@
-//! `WorkIndex`: the ended and the waiting work of one namespace, in the order in which it gives way.
+//! `WorkIndex`: the work of one namespace, and the order in which what has ended gives way.
 //!
 //! Only a namespace that has reached a limit gets one. Its maps are persistent, so each plan takes a copy
 //! and removes its victims from that.
@@ -16,7 +16,7 @@ use store::{Revision, StoreView};
 use super::QuotaMeasure;
 use super::measure::{ONE, units};
 use super::usage_by_key::changed_keys;
-use super::work_record::{MemberPolicy, RECORDED, WaitingRank, WorkRecord, WorkRecordKind};
+use super::work_record::{RECORDED, WorkRecord, WorkRecordKind};
 
 /// An entry of a quota that ended work counts towards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +54,6 @@ pub(super) struct WorkIndex {
     /// From a parent to the dependants that have succeeded after its success.
     used_by: KeyRelation,
     tallies: [HistoryTally; HistoryMeasure::ALL.len()],
-    /// The waiting Pods of each array that has any.
-    pub(super) waiting: OrdMap<Bytes, OrdSet<(WaitingRank, Bytes)>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +127,11 @@ impl WorkIndex {
         &self.tallies[measure as usize]
     }
 
+    /// Returns the keys of the tasks of a Job or Framework.
+    pub(super) fn members<'a>(&'a self, owner: &'a Bytes) -> impl Iterator<Item = &'a Bytes> {
+        related(&self.members, owner)
+    }
+
     /// Whether the removal of this object could change what other work does.
     pub(super) fn is_needed(&self, key: &Bytes, record: &WorkRecord) -> bool {
         let is_awaited = |key: &Bytes| related(&self.awaited_by, key).next().is_some();
@@ -146,7 +149,7 @@ impl WorkIndex {
             return is_open || is_awaited(group);
         }
         // The tasks of a Job or Framework go with it.
-        related(&self.members, key).any(|key| {
+        self.members(key).any(|key| {
             let member = &self.records[key];
             !self.is_displaceable(member) || self.is_needed(key, member)
         })
@@ -154,9 +157,11 @@ impl WorkIndex {
 
     /// Sets or removes the record of a key.
     pub(super) fn replace(&mut self, key: &Bytes, record: Option<WorkRecord>) {
-        let policy = record.as_ref().map(|record| record.member_policy);
+        let members_give_way = record
+            .as_ref()
+            .is_some_and(|record| record.members_give_way);
         let mut affected = vec![key.clone()];
-        if policy.unwrap_or_default() != self.member_policy(key) {
+        if members_give_way != self.members_give_way(key) {
             affected.extend(related(&self.members, key).cloned());
         }
 
@@ -172,15 +177,14 @@ impl WorkIndex {
         }
     }
 
-    pub(super) fn member_policy(&self, owner: &Bytes) -> MemberPolicy {
+    fn members_give_way(&self, owner: &Bytes) -> bool {
         self.record(owner)
-            .map(|owner| owner.member_policy)
-            .unwrap_or_default()
+            .is_some_and(|owner| owner.members_give_way)
     }
 
     fn is_displaceable(&self, record: &WorkRecord) -> bool {
         let is_one_off = match &record.owner {
-            Some(owner) if record.follows_owner => self.member_policy(owner).ended_give_way,
+            Some(owner) if record.follows_owner => self.members_give_way(owner),
             Some(_) | None => record.is_one_off,
         };
         is_one_off && record.ended_at.is_some() && !record.is_held
@@ -194,15 +198,6 @@ impl WorkIndex {
         let pair = |other: &Bytes| (other.clone(), key.clone());
         if let Some(owner) = &record.owner {
             edit.apply(&mut self.members, pair(owner));
-            if let Some(rank) = record.waiting
-                && self.member_policy(owner).waiting_give_way
-            {
-                let pods = self.waiting.entry(owner.clone()).or_default();
-                edit.apply(pods, (rank, key.clone()));
-                if pods.is_empty() {
-                    self.waiting.remove(owner);
-                }
-            }
         }
 
         let Some(ended_at) = record.ended_at else {

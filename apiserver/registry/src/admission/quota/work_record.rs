@@ -6,14 +6,15 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
 use kube::ResourceExt;
 use manifests::dependency::{self, After, RequiredEnd, WorkKind};
-use manifests::kinds::{Framework, GROUP, PodGang, Task, TaskGroup};
+use manifests::kinds::{Framework, GROUP, Task, TaskGroup};
 use manifests::lifecycle::{self, TaskState};
-use manifests::workload::{INDEX_FAILURES_KEY, JOB_NAME_LABEL, is_array};
+use manifests::workload::JOB_NAME_LABEL;
 use manifests::{codec, derived};
 use objects::{keys, metadata, object, partial, partial_structs};
 use serde_json::Value;
 use store::{KvItem, Revision, StoreView};
 
+use super::task_rows;
 use crate::task_fields::AGENT_FINALIZER;
 
 /// The field manager of `stoa run` and `stoa rerun`.
@@ -60,27 +61,13 @@ pub(super) enum WorkRecordKind {
     Other,
 }
 
-/// What becomes of the members of a Job or Framework.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct MemberPolicy {
-    pub(super) ended_give_way: bool,
-    pub(super) waiting_give_way: bool,
-}
-
-/// The order in which an array's waiting Pods give way, the greatest first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct WaitingRank {
-    /// Only the Pod of a retry records how often its index has failed, so it goes last.
-    is_first_attempt: bool,
-    queued_us: i64,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct WorkRecord {
     pub(super) kind: WorkRecordKind,
     pub(super) revision: Revision,
-    pub(super) create_revision: Revision,
     pub(super) bytes: usize,
+    /// The size of the rows that an ended task leaves when it gives way.
+    pub(super) row_bytes: usize,
     /// Set once it has ended, and no retry follows.
     pub(super) ended_at: Option<Timestamp>,
     pub(super) has_succeeded: bool,
@@ -88,13 +75,12 @@ pub(super) struct WorkRecord {
     pub(super) is_one_off: bool,
     /// Whether it has a finalizer, or is being deleted already.
     pub(super) is_held: bool,
-    /// Set for a Pod that has no agent yet.
-    pub(super) waiting: Option<WaitingRank>,
-    /// The key of a Pod's Job, or of another task's Framework.
+    /// The key of the Job of a Pod or pilot, or of another task's Framework.
     pub(super) owner: Option<Bytes>,
-    /// Whether the owner's `member_policy` applies to it.
+    /// Whether the owner's `members_give_way` applies to it.
     pub(super) follows_owner: bool,
-    pub(super) member_policy: MemberPolicy,
+    /// For a Job or Framework: whether its ended tasks may give way.
+    pub(super) members_give_way: bool,
     pub(super) parents: Vec<(Bytes, RequiredEnd)>,
     /// The key of its group. No object has that key if a Mesos framework launched the group.
     pub(super) group: Option<Bytes>,
@@ -115,7 +101,6 @@ impl WorkRecord {
 
         let mut record = record.unwrap_or_default();
         record.revision = item.mod_revision;
-        record.create_revision = item.create_revision;
         record.parents = parents((parts.group, parts.plural), namespace, &object);
         record.bytes = view.size(&item.key)?;
         if record.kind == WorkRecordKind::Pod {
@@ -128,6 +113,16 @@ impl WorkRecord {
         let task: Task = codec::from_value(object).ok()?;
         let status = task.status.as_ref()?;
         let key = |group, plural, name: &String| keys::object(group, plural, Some(namespace), name);
+        // A pilot may have rows that are not recorded yet, and its controller deletes it once they are.
+        // Until then it counts as running, which also keeps its array.
+        if let Some(pilot) = &task.spec.pilot {
+            return Some(Self {
+                kind: WorkRecordKind::Task,
+                owner: Some(key("batch", "jobs", &pilot.job)),
+                ..Self::default()
+            });
+        }
+
         let mut record = Self {
             kind: WorkRecordKind::Task,
             has_succeeded: status.state == TaskState::Finished,
@@ -143,6 +138,7 @@ impl WorkRecord {
         if status.state.is_terminal() && lifecycle::should_retry(&task.spec, status, 0).is_none() {
             let finished = status.finished_at.as_ref().map(|time| time.0);
             record.ended_at = Some(finished.unwrap_or_default());
+            record.row_bytes = task_rows::stored_bytes(&task);
         }
         if task.spec.pod.is_none() {
             return Some(record);
@@ -156,13 +152,6 @@ impl WorkRecord {
         }
         record.kind = WorkRecordKind::Pod;
         record.follows_owner = true;
-        if status.state == TaskState::Pending && task.spec.agent.is_none() && !task.spec.killed {
-            let failures = task.annotations().get(INDEX_FAILURES_KEY);
-            record.waiting = Some(WaitingRank {
-                is_first_attempt: failures.is_none_or(|count| count == "0"),
-                queued_us: task.queued_us(),
-            });
-        }
         Some(record)
     }
 
@@ -173,17 +162,13 @@ impl WorkRecord {
             condition.status == "True" && matches!(&*condition.kind, "Complete" | "Failed")
         });
         let is_one_off = is_created_by_run(&job.metadata, "f:completionMode");
-        let is_gang = annotation(&job.metadata, PodGang::JOB_ANNOTATION) == Some("true");
         Some(Self {
             kind: WorkRecordKind::Job,
             ended_at: end.and_then(|end| Some(end.last_transition_time.as_ref()?.0)),
             has_succeeded: end.is_some_and(|end| end.kind == "Complete"),
             is_one_off,
             is_held: is_held(&job.metadata),
-            member_policy: MemberPolicy {
-                ended_give_way: is_one_off,
-                waiting_give_way: is_array(&job) && !is_gang,
-            },
+            members_give_way: is_one_off,
             ..Self::default()
         })
     }
@@ -209,10 +194,7 @@ impl WorkRecord {
             ended_at,
             is_one_off: is_mesos,
             is_held: is_held(&framework.metadata),
-            member_policy: MemberPolicy {
-                ended_give_way: is_mesos && ended_at.is_some(),
-                waiting_give_way: false,
-            },
+            members_give_way: is_mesos && ended_at.is_some(),
             ..Self::default()
         })
     }

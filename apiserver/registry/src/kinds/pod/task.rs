@@ -11,7 +11,7 @@ use manifests::kinds::{
 };
 use manifests::sizes;
 use manifests::validate::container::is_confining_label;
-use manifests::workload::{is_array_pod, pod_has_peers};
+use manifests::workload::pod_has_peers;
 
 pub(crate) use self::annotations::PodAnnotations;
 use super::volumes::ephemeral_claim_name;
@@ -225,7 +225,6 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         no_service_links: spec.enable_service_links == Some(false),
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
-        array: is_array_pod(&pod.metadata),
         retry: annotations.is_retry,
         earlier_pods: annotations
             .submission

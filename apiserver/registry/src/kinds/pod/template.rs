@@ -37,6 +37,12 @@ pub(crate) fn to_pod(template: PodTemplateSpec) -> Pod {
     pod
 }
 
+/// Does to a Pod from a valid template what its creation does before admission.
+pub(crate) fn prepare_new_pod(pod: &mut Pod) {
+    pod.set_defaults();
+    pod.prepare_create(&mut FieldCauses::default());
+}
+
 /// Reports everything for which the template's Pods would be invalid.
 pub(in crate::kinds) fn validate(causes: &mut FieldCauses, path: &str, template: &PodTemplateSpec) {
     let pod = to_pod(template.clone());

@@ -6,10 +6,8 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorRequirement, Pod, PodSpec, PodStatus, ResourceRequirements, Toleration,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
 use manifests::validate::causes::{NameRule, indexed};
-use manifests::workload::is_array_pod;
 
 use super::task::PodAnnotations;
 use super::{containers, containers_mut, default_tolerations, resources};
@@ -55,7 +53,7 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
             if spec.preemption_policy.is_none() {
                 spec.preemption_policy.clone_from(&before.preemption_policy);
             }
-            check_deadline(&old.metadata, spec, before, causes);
+            check_deadline(spec, before, causes);
             check_spec(spec, before, causes);
         }
     }
@@ -108,18 +106,12 @@ fn status_problems(status: &PodStatus) -> Vec<(String, &str, String)> {
         .collect()
 }
 
-fn check_deadline(
-    metadata: &ObjectMeta,
-    spec: &PodSpec,
-    before: &PodSpec,
-    causes: &mut FieldCauses,
-) {
+fn check_deadline(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     let Some(earlier) = before.active_deadline_seconds else {
         return;
     };
     let deadline = spec.active_deadline_seconds;
-    // An index may request more time, as a Task may. The controllers decide whether its run gets it.
-    if deadline.is_none_or(|deadline| deadline > earlier && !is_array_pod(metadata)) {
+    if deadline.is_none_or(|deadline| deadline > earlier) {
         causes.invalid(
             "spec.activeDeadlineSeconds",
             deadline,

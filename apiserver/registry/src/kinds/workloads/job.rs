@@ -1,5 +1,6 @@
 //! Job. The rules for its failure and success policies are in `job_policies.rs`.
 
+mod array;
 mod rerun;
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
@@ -12,6 +13,7 @@ use manifests::selector::matches_labels;
 use manifests::workload::{INDEXES_ANNOTATION, JobCancellation, is_array, required_completions};
 use serde_json::Value;
 
+use self::array::is_array_spec;
 use super::{
     Labels, STATUS, default_labels, job_policies, ratio_cell, validate_counts, validate_selector,
     with_wide_cells,
@@ -111,7 +113,7 @@ impl KindStrategy for Job {
             && let Some(count @ 1..) = spec.completions
         {
             let hostname = format!("{name}-{}", count - 1);
-            if is_indexed(spec) && names::dns_label(&hostname).is_some() {
+            if is_indexed(spec) && !is_array_spec(spec) && names::dns_label(&hostname).is_some() {
                 let text =
                     format!("would give a Pod the hostname {hostname}, which is no DNS label");
                 causes.invalid("metadata.name", name, &text);
@@ -204,7 +206,9 @@ pub(super) fn validate_spec(causes: &mut FieldCauses, metadata: &ObjectMeta, spe
     causes.one_of("spec.completionMode", mode, &["NonIndexed", "Indexed"]);
     let gang_path = format!("metadata.annotations[{GANG}]");
     causes.one_of(&gang_path, gang(metadata), &["true", "false"]);
-    if is_indexed(spec) {
+    if is_array_spec(spec) {
+        array::validate(causes, metadata, spec);
+    } else if is_indexed(spec) {
         validate_indexes(causes, spec);
     }
     for (path, is_set) in [
@@ -240,6 +244,10 @@ pub(super) fn validate_spec(causes: &mut FieldCauses, metadata: &ObjectMeta, spe
     validate_cancellation(causes, metadata, spec);
     job_policies::validate(causes, spec);
     template::validate(causes, "spec.template", &spec.template);
+    validate_restart_policy(causes, spec);
+}
+
+fn validate_restart_policy(causes: &mut FieldCauses, spec: &JobSpec) {
     const RESTART: &str = "spec.template.spec.restartPolicy";
     match spec
         .template
@@ -375,7 +383,7 @@ fn with_raised_time_limit(old: &Job, new: &JobSpec) -> Option<JobSpec> {
 }
 
 fn check_changes(causes: &mut FieldCauses, spec: &JobSpec, old: &JobSpec, status: &JobStatus) {
-    if !is_indexed(spec) {
+    if !is_indexed(spec) || is_array_spec(spec) {
         causes.immutable("completions", &spec.completions, &old.completions);
     } else if spec.completions != old.completions && spec.completions != spec.parallelism {
         let text = "can only be modified in tandem with spec.parallelism";

@@ -4,6 +4,7 @@ use k8s_openapi::api::batch::v1::{
     JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicyRule,
 };
 use manifests::names;
+use manifests::workload::ARRAY_MANAGER;
 
 use crate::kinds::causes::{FieldCauses, indexed};
 use crate::kinds::pod::containers;
@@ -15,6 +16,10 @@ const EXIT_CODES_MAX: usize = 255;
 
 /// Returns the valid values of `podReplacementPolicy`, the default first.
 pub(super) fn replacement_policies(spec: &JobSpec) -> &'static [&'static str] {
+    // An index of an array never runs twice at once.
+    if spec.managed_by.as_deref() == Some(ARRAY_MANAGER) {
+        return &["Failed"];
+    }
     // A failure policy needs the exit codes, which a terminating Pod does not have yet.
     match spec.pod_failure_policy {
         Some(_) => &["Failed"],

@@ -74,6 +74,15 @@ impl AdmissionFixture {
         fixture
     }
 
+    /// Gives the cluster this program's data version.
+    pub(crate) fn finish_upgrade(&mut self) {
+        let raised = self.plan(|staged, _| {
+            crate::data_version::raise(staged, &[]);
+            Ok(Vec::new())
+        });
+        raised.unwrap();
+    }
+
     pub(crate) fn enforce_baseline(&mut self, uri_hosts: &str) {
         let metadata = json!({
             "name": NAMESPACE, "annotations": {"stoa.dev/uri-hosts": uri_hosts},

@@ -70,7 +70,7 @@ const OTHER_STEPS: [&str; 12] = [
 ];
 
 /// The namespaced kinds that only the controllers create.
-const SERVER_KINDS: [&str; 2] = ["Offer", "PeerSet"];
+const SERVER_KINDS: [&str; 3] = ["Offer", "PeerSet", "RunHistory"];
 
 const OF_POD: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, Rejected, Rejected];
 const OF_TASK: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, Warned, Warned];

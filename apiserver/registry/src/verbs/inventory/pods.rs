@@ -262,7 +262,7 @@ impl InventoryPlan<'_, '_> {
             job.metadata.uid.clone_from(&uid);
             self.create(&job)
         });
-        let job = job.filter(|job| job.uid() == uid)?;
+        let job = job.filter(|job| job.uid() == uid && !workload::is_array(job))?;
         let mut pod = pod_from_template(&job, &job.spec.as_ref()?.template, run.name.clone());
         pod.finalizers_mut().push(JOB_FINALIZER.to_owned());
         if let Some(index) = origin.index {

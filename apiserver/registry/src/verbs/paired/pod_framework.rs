@@ -1,6 +1,7 @@
 //! Chooses the Framework of a Pod's Task: the external one that the Pod names in `schedulerName`, or
 //! else the built-in one of its pool. Among colleagues, each submitter has her own.
 
+use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::pool::DEFAULT_POOL;
 use manifests::kinds::submitter::{is_account_name, user_framework};
@@ -11,8 +12,9 @@ use objects::keys;
 use objects::status::{GroupResource, StatusError};
 
 use super::{new_metadata, put};
-use crate::kinds::pod::task::{PodAnnotations, other_scheduler};
+use crate::kinds::pod::task::other_scheduler;
 use crate::plugins::pool_access;
+use crate::plugins::run_time::pool_of_pod;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
@@ -26,7 +28,7 @@ pub fn launches_pods(framework: &Framework) -> bool {
 ///
 /// # Errors
 /// 403 if the Pod needs a built-in framework, and its namespace may not use the pool.
-pub(super) fn choose(
+pub(in crate::verbs) fn choose(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     pod: &Pod,
@@ -35,27 +37,62 @@ pub(super) fn choose(
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(name) = pod.spec.as_ref().and_then(other_scheduler) {
         let key = keys::object(GROUP, "frameworks", Some(namespace), name);
-        if staged
-            .peek(&key)
-            .is_some_and(|framework| launches_pods(&framework))
-        {
+        if is_external(staged, &key) {
             return Ok(name.to_owned());
         }
         // A framework that appears later takes only the Pods that are stored by then.
         staged.read_encoded(&key);
     }
-    let pool = PodAnnotations::of(pod).pool;
-    let pool = pool.or_else(|| pool_access::default_pool(staged, namespace));
-    let pool = pool.as_deref().unwrap_or(DEFAULT_POOL);
-    let framework = match submitter.filter(|user| is_account_name(user)) {
-        Some(account) => user_framework(account, pool),
-        None => format!("pods.{pool}"),
-    };
-    ensure_builtin(staged, context, (namespace, &framework), pool).map_err(|text| {
+    let pool = pool_of_pod(staged, namespace, pod);
+    let framework = builtin_name(&pool, submitter);
+    ensure_builtin(staged, context, (namespace, &framework), &pool).map_err(|text| {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         StatusError::forbidden(&GroupResource::new("", "pods"), name, &text)
     })?;
     Ok(framework)
+}
+
+/// Returns what [`choose`] would for the pilot that this Pod stands for, and writes nothing.
+///
+/// # Errors
+/// Why no framework could place the pilot.
+pub(in crate::verbs) fn check_for_pilot(
+    staged: &mut StagedTxn,
+    pod: &Pod,
+    submitter: Option<&str>,
+) -> Result<String, String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let key_of = |name: &str| keys::object(GROUP, "frameworks", Some(namespace), name);
+    if let Some(name) = pod.spec.as_ref().and_then(other_scheduler) {
+        if is_external(staged, &key_of(name)) {
+            return Ok(name.to_owned());
+        }
+        // A scheduler for Kubernetes binds only Pods.
+        return Err(format!(
+            "the schedulerName of an array must name a Framework with an external scheduler; \
+             create the Framework {name}, or remove spec.managedBy to get a Job with Pods"
+        ));
+    }
+
+    let pool = pool_of_pod(staged, namespace, pod);
+    let framework = builtin_name(&pool, submitter);
+    if !staged.exists(&key_of(&framework)) {
+        pool_access::check_pool(staged, namespace, &pool)?;
+    }
+    Ok(framework)
+}
+
+fn is_external(staged: &StagedTxn, key: &Bytes) -> bool {
+    staged
+        .peek(key)
+        .is_some_and(|framework| launches_pods(&framework))
+}
+
+fn builtin_name(pool: &str, submitter: Option<&str>) -> String {
+    match submitter.filter(|user| is_account_name(user)) {
+        Some(account) => user_framework(account, pool),
+        None => format!("pods.{pool}"),
+    }
 }
 
 /// Creates the Framework under which Pods wait for a pool, and the default pool, when the first Pod needs them.

@@ -14,7 +14,7 @@ use crate::staged_txn::StagedTxn;
 pub const RESOURCE: (&str, &str) = ("scheduling.x-k8s.io", "podgroups");
 
 /// The label by which a Pod names its PodGroup.
-pub const LABEL: &str = "scheduling.x-k8s.io/pod-group";
+pub const LABEL: &str = crate::kinds::pod::POD_GROUP_LABEL;
 
 /// The part of a PodGroup that the scheduler reads.
 #[derive(Debug, Default, Deserialize)]

@@ -83,6 +83,7 @@ impl RequestLabels {
             ("agents", Some("metrics")) => Cow::Borrowed("agents/metrics"),
             // A log request lasts as long as the client keeps reading.
             ("tasks", Some("log")) => Cow::Borrowed("tasks/log"),
+            ("runhistories", Some("log")) => Cow::Borrowed("runhistories/log"),
             (resource, _) => Cow::Owned(resource.to_owned()),
         };
         Self {

@@ -3,16 +3,36 @@
 //! - `pod.json`: the agent's directives for the supervisor
 //! - `members/NAME.message`: the file behind a container's `terminationMessagePath`
 //! - `members/NAME.attached`: a client has attached to the stdin of a container with `stdinOnce`
+//! - `progress`: an empty file, through which the supervisor of a pilot wakes the agent
 
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-use super::names::{CLAIM, DIRECTIVES, KILL, PID, PLANS, PREPARED, PROBES, SPEC};
+use super::names::{CLAIM, DIRECTIVES, KILL, PID, PLANS, PREPARED, PROBES, PROGRESS, SPEC};
 use super::{PROCESS_DIR, RunDir};
 use crate::RunSpec;
 use crate::container_spec::RunDirectives;
+use crate::edge::files::is_disk_full;
 
 impl RunDir {
+    /// The entries of the directory that change in [`Self::notify_pilot_progress`].
+    pub const PILOT_PROGRESS_FILES: &'static [&'static str] = &[PROGRESS];
+
+    /// Makes the agent read a pilot's journal and report it now. Closing the file is the notice.
+    pub fn notify_pilot_progress(&self) -> io::Result<()> {
+        let mut options = File::options();
+        match options
+            .create(true)
+            .append(true)
+            .open(self.0.join(PROGRESS))
+        {
+            // The agent also reads the journal at intervals.
+            Err(error) if is_disk_full(&error) => Ok(()),
+            opened => opened.map(drop),
+        }
+    }
+
     /// Returns true if the run's worker has written directives.
     pub fn has_directives(&self) -> io::Result<bool> {
         self.has(DIRECTIVES)

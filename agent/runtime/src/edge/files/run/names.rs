@@ -11,4 +11,5 @@ pub(super) const ENTERED: &str = "entered";
 pub(super) const PLANS: &str = "plans.json";
 pub(super) const PREPARED: &str = "gathered.json";
 pub(super) const DIRECTIVES: &str = "pod.json";
+pub(super) const PROGRESS: &str = "progress";
 pub(super) const PROBES: &str = "health.json";

@@ -11,7 +11,7 @@ use rustix::fs::FlockOperation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::names::CLAIM;
+use super::names::{CLAIM, SPEC};
 use super::record_file::{COMMAND_BYTES, CONTAINERS_BYTES, RecordFile};
 use super::{RunClaim, RunDir};
 use crate::RunSpec;
@@ -112,6 +112,12 @@ impl RunDir {
             fs::rename(self.0.join(staged), self.0.join(name))?;
         }
         self.clear_slot(name)
+    }
+
+    /// Makes the checkpoint and all entries of the directory durable.
+    pub(in crate::edge::files) fn sync_checkpoint(&self) -> io::Result<()> {
+        self.sync(SPEC)?;
+        sync_dir(&self.0)
     }
 
     /// Makes a record durable, if it exists.

@@ -40,6 +40,20 @@ impl ForkWatch {
         self.in_containers += counts.sum::<u64>();
     }
 
+    /// Returns the files without a change of which there is no refusal.
+    pub(super) fn counter_files(&self) -> Vec<PathBuf> {
+        let Some(cgroup) = &self.cgroup else {
+            return Vec::new();
+        };
+        if self.shared_before.is_none() {
+            return vec![cgroup.join("pids.events")];
+        }
+        let shared = cgroup.ancestors().skip(1).take(2);
+        shared
+            .map(|above| above.join("pids.events.local"))
+            .collect()
+    }
+
     /// Returns what is known, before the run's cgroups are removed.
     pub(crate) fn refusal(&self) -> Option<ForkRefusal> {
         let cgroup = self.cgroup.as_deref()?;

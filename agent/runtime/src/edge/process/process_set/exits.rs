@@ -13,8 +13,6 @@ use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::kill;
 use crate::edge::process::supervise::log_run_error;
-use crate::program::NOT_FOUND;
-use crate::script::ScriptRequest;
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
@@ -44,15 +42,7 @@ impl SupervisedRun<'_> {
                 .as_ref()
                 .and_then(|script| script.request.as_ref())
         {
-            termination = match request {
-                ScriptRequest::Fail(message) => {
-                    ContainerTermination::StartFailed(NOT_FOUND.into(), message.clone())
-                }
-                // The script has not done its work yet, even if it has exited with 0.
-                ScriptRequest::Requeue => ContainerTermination::Terminated(ProcessExit::Signaled(
-                    container.plan.stop_signal,
-                )),
-            };
+            termination = ContainerTermination::requested(request, container.plan.stop_signal);
         }
         // A Pod's container that starts again decides no result, so it keeps its code as under a kubelet.
         let keeps_code = self.spec.pod().is_some() && self.lifecycle.restarts_after_success(index);

@@ -14,7 +14,7 @@ use crate::container_spec::{ContainerRole, RunContainer, RunContainers};
 use crate::edge::files::run::RunDir;
 
 /// The exit code of a container whose results did not reach the disk: `EX_IOERR` of sysexits(3).
-pub(super) const SYNC_FAILED_CODE: i32 = 74;
+pub(in crate::edge::process) const SYNC_FAILED_CODE: i32 = 74;
 
 impl SupervisedRun<'_> {
     /// Call it when a container has exited with 0. Returns a message if that is no success.

@@ -14,7 +14,7 @@ use crate::edge::files::run::RunDir;
 use crate::edge::kernel::{clock, procs, signals};
 use crate::edge::process::kill;
 use crate::edge::process::supervise::log_run_error;
-use crate::script::{REQUESTS, STEP_MARKER, ScriptRequest};
+use crate::script::{REQUESTS, STEP_MARKER, ScriptPlan, ScriptRequest};
 use crate::{RunSpec, Started};
 
 /// A request is one atomic write to a pipe.
@@ -29,17 +29,17 @@ pub(in crate::edge::process) struct SupervisedScript {
     requests: File,
     may_requeue: bool,
     started_ms: u64,
-    /// The signal that is still to be sent.
+    /// The signal that announces the time limit.
     signal: Option<TimeLimitSignal>,
-    /// When to see whether that is due.
-    signal_check_at_ms: u64,
+    /// When to see whether that is due, while it is still to be sent.
+    signal_check_at_ms: Option<u64>,
     /// The first request, which has stopped the run.
     pub(in crate::edge::process) request: Option<ScriptRequest>,
 }
 
 impl SupervisedScript {
     /// Returns `None` for a run without a script.
-    pub(super) fn open(dir: &RunDir, spec: &RunSpec) -> io::Result<Option<Self>> {
+    pub(in crate::edge::process) fn open(dir: &RunDir, spec: &RunSpec) -> io::Result<Option<Self>> {
         let script = spec.container_spec.as_ref().and_then(|run| run.script());
         let Some(Script {
             signal, requeue, ..
@@ -58,21 +58,50 @@ impl SupervisedScript {
             may_requeue: *requeue != Some(false),
             started_ms: clock::now_ms(),
             signal: *signal,
-            signal_check_at_ms: clock::now_ms() + SIGNAL_DELAY_MIN_MS,
+            signal_check_at_ms: signal.map(|_| clock::now_ms() + SIGNAL_DELAY_MIN_MS),
             request: None,
         }))
     }
 
-    pub(super) fn watched(&self) -> Option<BorrowedFd<'_>> {
+    /// Prepares for a pilot's next index, which no request of the previous one must reach.
+    pub(in crate::edge::process) fn restart(&mut self) {
+        if self.request.take().is_some() {
+            let _until_empty = io::copy(&mut self.requests, &mut io::sink());
+        }
+        self.started_ms = clock::now_ms();
+        self.signal_check_at_ms = self.signal.map(|_| self.started_ms + SIGNAL_DELAY_MIN_MS);
+    }
+
+    /// Calls `send` if the signal is due for this deadline. `send` returns false if the script has not
+    /// started yet. That is tried again later, and so is a deadline that could not be read.
+    pub(in crate::edge::process) fn check_signal(
+        &mut self,
+        deadline_ms: Result<Option<u64>, &io::Error>,
+        send: impl FnOnce(TimeLimitSignal) -> bool,
+    ) {
+        let Some(signal) = self.signal else { return };
+        let now_ms = clock::now_ms();
+        let retry_ms = now_ms + SIGNAL_DELAY_MIN_MS;
+        let due_ms = match deadline_ms {
+            Ok(deadline_ms) => deadline_ms.map(|at_ms| at_ms.saturating_sub(signal.before.ms())),
+            Err(_unknown) => Some(retry_ms),
+        };
+        self.signal_check_at_ms = match due_ms {
+            Some(due_ms) if due_ms > now_ms || !send(signal) => Some(due_ms.max(retry_ms)),
+            Some(_) | None => None,
+        };
+    }
+
+    pub(in crate::edge::process) fn watched(&self) -> Option<BorrowedFd<'_>> {
         self.request.is_none().then(|| self.requests.as_fd())
     }
 
-    pub(super) fn wake_ms(&self) -> Option<u64> {
-        self.signal.map(|_| self.signal_check_at_ms)
+    pub(in crate::edge::process) fn wake_ms(&self) -> Option<u64> {
+        self.signal_check_at_ms
     }
 
     /// Returns true if the first request has just arrived.
-    fn read_request(&mut self) -> bool {
+    pub(in crate::edge::process) fn read_request(&mut self) -> bool {
         if self.request.is_some() {
             return false;
         }
@@ -111,32 +140,19 @@ impl SupervisedRun<'_> {
     /// Sends the signal that announces the time limit, if it is due.
     pub(super) fn check_script_signal(&mut self) {
         let now_ms = clock::now_ms();
-        let Some(script) = self
-            .script
-            .as_ref()
-            .filter(|script| script.signal_check_at_ms <= now_ms)
-        else {
+        let is_due =
+            |script: &mut SupervisedScript| script.wake_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        let Some(mut script) = self.script.take_if(is_due) else {
             return;
         };
-        let Some(signal) = script.signal else {
-            return;
-        };
-        let due_ms = match self.deadline_ms(script.started_ms) {
-            Ok(deadline_ms) => deadline_ms.map(|at_ms| at_ms.saturating_sub(signal.before.ms())),
-            Err(error) => {
-                log_run_error(self.dir, &format!("cannot read the time limit: {error}"));
-                Some(now_ms + SIGNAL_DELAY_MIN_MS)
-            }
-        };
-        let is_sent = due_ms.is_some_and(|due_ms| due_ms <= now_ms) && self.signal_script(signal);
-        if let Some(script) = &mut self.script {
-            match due_ms {
-                Some(due_ms) if !is_sent => {
-                    script.signal_check_at_ms = due_ms.max(now_ms + SIGNAL_DELAY_MIN_MS)
-                }
-                Some(_) | None => script.signal = None,
-            }
+        let deadline_ms = self.deadline_ms(script.started_ms);
+        if let Err(error) = &deadline_ms {
+            log_run_error(self.dir, &format!("cannot read the time limit: {error}"));
         }
+        script.check_signal(deadline_ms.as_ref().copied(), |signal| {
+            self.signal_script(signal)
+        });
+        self.script = Some(script);
     }
 
     /// Reads the run's deadline on the monotonic clock. The limit may have been raised since the start.
@@ -160,24 +176,32 @@ impl SupervisedRun<'_> {
         let Some((plan, (pid, ticks))) = running else {
             return false;
         };
-        let targets = if !signal.to_script {
-            step_tasks(&kill::pids(
-                self.spec,
-                Some(&Started {
-                    pid,
-                    ticks,
-                    at_us: 0,
-                }),
-            ))
-        } else if plan.copies_output() {
-            Vec::from_iter(procs::first_child(pid))
-        } else {
-            vec![pid]
+        let command = Started {
+            pid,
+            ticks,
+            at_us: 0,
         };
-        for pid in targets.into_iter().filter_map(Pid::from_raw) {
-            let _has_ended = kill_process(pid, signals::from_number(signal.number));
-        }
+        send_time_limit_signal(signal, plan, pid, || kill::pids(self.spec, Some(&command)));
         true
+    }
+}
+
+/// Signals the script whose command is the process `pid`, or its steps among the run's processes.
+pub(in crate::edge::process) fn send_time_limit_signal(
+    signal: TimeLimitSignal,
+    plan: &ScriptPlan,
+    pid: i32,
+    run_pids: impl FnOnce() -> Vec<i32>,
+) {
+    let targets = if !signal.to_script {
+        step_tasks(&run_pids())
+    } else if plan.copies_output() {
+        Vec::from_iter(procs::first_child(pid))
+    } else {
+        vec![pid]
+    };
+    for pid in targets.into_iter().filter_map(Pid::from_raw) {
+        let _has_ended = kill_process(pid, signals::from_number(signal.number));
     }
 }
 

@@ -31,6 +31,9 @@ const COPY_INTERVAL: Timespec = Timespec {
     tv_nsec: 200_000_000,
 };
 
+/// The variable with the PID of the script.
+pub(in crate::edge::process) const PID_VARIABLE: &str = "SLURM_TASK_PID";
+
 /// Completes the plan of a script. Returns `None` in the process that must exec it.
 pub(in crate::edge::process) fn start(
     plan: &mut ProcessPlan,
@@ -45,6 +48,15 @@ pub(in crate::edge::process) fn start(
         return Ok(Some(copier));
     }
 
+    complete(plan);
+    let pid = getpid().as_raw_nonzero().to_string();
+    plan.env.entry(PID_VARIABLE.to_owned()).or_insert(pid);
+    Ok(None)
+}
+
+/// Adds to the plan of a script what depends on its user and its files, but not on its process.
+pub(in crate::edge::process) fn complete(plan: &mut ProcessPlan) {
+    let Some(script) = &plan.script else { return };
     if script.may_use_sh
         && !program::candidates(plan)
             .iter()
@@ -59,13 +71,11 @@ pub(in crate::edge::process) fn start(
         "/tmp".clone_into(tmp);
     }
     for (name, value) in [
-        ("SLURM_TASK_PID", getpid().as_raw_nonzero().to_string()),
         ("SLURM_JOB_UID", getuid().as_raw().to_string()),
         ("SLURM_JOB_GID", getgid().as_raw().to_string()),
     ] {
         plan.env.entry(name.to_owned()).or_insert(value);
     }
-    Ok(None)
 }
 
 /// The parent of a script whose output goes to files.

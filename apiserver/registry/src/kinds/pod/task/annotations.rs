@@ -7,8 +7,7 @@ use manifests::kinds::gpu::GpuSelector;
 use manifests::kinds::submission::Submission;
 use manifests::kinds::{PodGang, PodSettings, Uri};
 use manifests::workload::{
-    ARRAY_ANNOTATION, COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY,
-    PEERS_ANNOTATION,
+    COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY, PEERS_ANNOTATION,
 };
 use manifests::{codec, names, validate};
 use serde_json::{Value, json};
@@ -45,12 +44,11 @@ impl PodAnnotations {
     pub(crate) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
-    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 13] = [
+    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 12] = [
         Submission::ANNOTATION,
         PEERS_ANNOTATION,
         GpuSelector::MODEL_ANNOTATION,
         GpuSelector::MEMORY_ANNOTATION,
-        ARRAY_ANNOTATION,
         Self::POOL,
         Self::REVOCABLE,
         Self::URIS,
@@ -138,7 +136,7 @@ impl PodAnnotations {
             }
             Self::REVOCABLE => self.is_revocable = parse_bool(text)?,
             PodSettings::EXPECT_OOM_KILLS_ANNOTATION => self.expects_oom_kills = parse_bool(text)?,
-            ARRAY_ANNOTATION | PEERS_ANNOTATION => _ = parse_bool(text)?,
+            PEERS_ANNOTATION => _ = parse_bool(text)?,
             COMPLETION_INDEX_KEY => self.index = text.parse().ok(),
             INDEX_FAILURES_KEY | INDEX_IGNORED_FAILURES_KEY => {
                 self.is_retry |= key == INDEX_FAILURES_KEY && text != "0";

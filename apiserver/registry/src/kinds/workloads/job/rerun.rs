@@ -4,7 +4,7 @@
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use manifests::workload::{JobCancellation, RERUN_ANNOTATION, job_has_peers};
 
-use super::{annotation, is_true};
+use super::{annotation, is_array_spec, is_true};
 use crate::kinds::FieldCauses;
 
 /// Removes the failures from `job` if the update requests a rerun. Returns the version that the
@@ -45,7 +45,7 @@ pub(super) fn reopen(job: &mut Job, old: &Job, causes: &mut FieldCauses) -> Opti
 
 pub(super) fn has_other_manager(spec: &JobSpec) -> bool {
     let manager = spec.managed_by.as_deref();
-    manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
+    !is_array_spec(spec) && manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
 }
 
 fn obstacle(job: &Job) -> Option<&'static str> {

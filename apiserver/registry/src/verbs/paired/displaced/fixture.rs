@@ -1,7 +1,8 @@
 //! Test fixture: a namespace with a quota, and each way to start work in it.
 
 use jiff::SignedDuration;
-use manifests::workload::{ARRAY_ANNOTATION, JOB_FINALIZER, JOB_NAME_LABEL};
+use manifests::kinds::run_history::RunHistory;
+use manifests::workload::{COMPLETION_INDEX_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL};
 use objects::body::BodyMediaType;
 use objects::managed::field_manager::FieldManager;
 use objects::user::{MASTERS, User};
@@ -11,8 +12,8 @@ use serde_json::{Value, json};
 use crate::admission::quota::displacement_plan::{DisplacementPlan, FullNamespaces};
 use crate::admission::quota::{self, QuotaUsageCache};
 use crate::verbs::admit::fixture::{AdmissionFixture, object_write};
-use crate::write::WriteAction;
-use crate::{testing, verbs};
+use crate::write::{Options, WriteAction};
+use crate::{migrations, testing, verbs};
 
 pub(super) const RUN: &str = "stoa-run";
 pub(super) const APPLY: &str = "stoa-apply";
@@ -34,10 +35,10 @@ pub(super) fn pod(name: &str, restart_policy: &str) -> Value {
     json!({"kind": "Pod", "metadata": {"name": name}, "spec": spec})
 }
 
-pub(super) fn array(name: &str) -> Value {
+pub(super) fn indexed_job(name: &str) -> Value {
     json!({"kind": "Job", "metadata": {"name": name}, "spec": {
         "completionMode": "Indexed", "completions": 9, "backoffLimitPerIndex": 0,
-        "template": {"metadata": {"annotations": {ARRAY_ANNOTATION: "true"}}, "spec": pod("", "Never")["spec"]},
+        "template": {"spec": pod("", "Never")["spec"]},
     }})
 }
 
@@ -48,6 +49,17 @@ pub(super) fn merged(mut object: Value, patch: &Value) -> Value {
 
 impl HistoryFixture {
     pub(super) fn new() -> Self {
+        let mut fixture = Self::before_upgrade();
+        let planned = fixture.cluster.plan(|staged, _| {
+            staged.put(&keys::data_version(), json!(migrations::current_record()));
+            Ok(Vec::new())
+        });
+        planned.unwrap();
+        fixture
+    }
+
+    /// Returns a cluster that may still have servers which know no rows.
+    pub(super) fn before_upgrade() -> Self {
         Self {
             cluster: AdmissionFixture::new(),
             cache: FullNamespaces::default(),
@@ -71,6 +83,13 @@ impl HistoryFixture {
             patch,
         )
         .unwrap();
+    }
+
+    /// Deletes an object as the collector of finished Pods does.
+    pub(super) fn collect(&mut self, manager: &'static str, object: &Value) -> Result<(), String> {
+        let options = json!({manifests::wire::KEEP_ROWS: true});
+        let options: Options = serde_json::from_value(options).unwrap();
+        self.write(manager, WriteAction::Delete(options), object)
     }
 
     fn write(
@@ -106,7 +125,8 @@ impl HistoryFixture {
             .find(|owner| metadata::text(owner, "name") == job);
         let uid = metadata::text(owner.unwrap(), "uid");
         let patch = json!({"metadata": {
-            "labels": {JOB_NAME_LABEL: job}, "finalizers": [JOB_FINALIZER],
+            "labels": {JOB_NAME_LABEL: job, JOB_UID_LABEL: uid, COMPLETION_INDEX_KEY: index.to_string()},
+            "finalizers": [JOB_FINALIZER],
             "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": job, "uid": uid, "controller": true}],
         }});
         self.create(
@@ -134,6 +154,14 @@ impl HistoryFixture {
         self.store("Task", name, &json!({"status": status}));
     }
 
+    /// Creates a Job's Pod that has succeeded, and that the Job has counted.
+    pub(super) fn run_index_to_end(&mut self, job: &str, index: u32) {
+        let name = format!("{job}-{index}");
+        self.create_index(job, index).unwrap();
+        self.end(&name, "Finished");
+        self.store("Pod", &name, &json!({"metadata": {"finalizers": null}}));
+    }
+
     pub(super) fn end_job(&mut self, name: &str) {
         let now = self.cluster.now.to_string();
         let end = json!({"type": "Complete", "status": "True", "lastTransitionTime": now});
@@ -148,6 +176,21 @@ impl HistoryFixture {
     pub(super) fn names(&self, kind: &str) -> String {
         let all = self.cluster.list(kind);
         Vec::from_iter(all.iter().map(|object| metadata::text(object, "name"))).join(" ")
+    }
+
+    pub(super) fn histories(&self) -> Vec<RunHistory> {
+        let all = self.cluster.list("RunHistory").into_iter();
+        all.map(|history| serde_json::from_value(history).unwrap())
+            .collect()
+    }
+
+    /// Returns the names of the tasks of all rows.
+    pub(super) fn rows(&self) -> String {
+        let histories = self.histories();
+        let rows = histories
+            .iter()
+            .flat_map(|history| history.spec.runs.iter());
+        Vec::from_iter(rows.map(|row| row.source.unwrap().task.as_str())).join(" ")
     }
 
     #[track_caller]

@@ -3,7 +3,7 @@
 use objects::keys;
 use serde_json::json;
 
-use super::fixture::{APPLY, CONTROLLER, HistoryFixture, RUN, array, merged, pod, task};
+use super::fixture::{APPLY, CONTROLLER, HistoryFixture, RUN, indexed_job, merged, pod, task};
 use crate::verbs::admit::fixture::object_write;
 use crate::write::WriteAction;
 
@@ -33,6 +33,7 @@ fn the_oldest_run_gives_way_to_any_new_work() {
         assert_eq!(fixture.names("Event"), "");
         fixture.create(manager, &object).unwrap();
         assert_eq!(fixture.names("Task"), "last new");
+        assert_eq!(fixture.rows(), "old");
         let event = fixture.cluster.list("Event").remove(0);
         assert!(event["message"].as_str().unwrap().ends_with("task/old"));
         fixture.assert_usage_is_exact();
@@ -102,6 +103,7 @@ fn a_refused_write_and_another_namespace_displace_nothing() {
         .create(RUN, &merged(task("y"), &elsewhere))
         .unwrap_err();
     assert_eq!(fixture.names("Task"), "last old x");
+    assert_eq!(fixture.rows(), "");
 }
 
 #[test]
@@ -202,10 +204,10 @@ fn ended_jobs_block_only_under_a_quota_written_for_kubernetes() {
     ] {
         let mut fixture = HistoryFixture::new();
         fixture.limit(&hard);
-        fixture.create(creator, &array("old")).unwrap();
-        fixture.create(RUN, &array("early")).unwrap_err();
+        fixture.create(creator, &indexed_job("old")).unwrap();
+        fixture.create(RUN, &indexed_job("early")).unwrap_err();
         fixture.end_job("old");
-        let outcome = fixture.create(RUN, &array("new"));
+        let outcome = fixture.create(RUN, &indexed_job("new"));
         assert_eq!(fixture.names("Job"), expected, "{outcome:?}");
     }
 }
@@ -214,7 +216,7 @@ fn ended_jobs_block_only_under_a_quota_written_for_kubernetes() {
 fn an_ended_index_gives_way_once_its_job_has_counted_it() {
     let mut fixture = HistoryFixture::new();
     fixture.limit(&json!({"count/pods": 1}));
-    fixture.create(RUN, &array("a")).unwrap();
+    fixture.create(RUN, &indexed_job("a")).unwrap();
     fixture.create_index("a", 0).unwrap();
     fixture.end("a-0", "Finished");
     fixture.create_index("a", 1).unwrap_err();
@@ -226,7 +228,7 @@ fn an_ended_index_gives_way_once_its_job_has_counted_it() {
 #[test]
 fn the_record_of_a_deleted_index_gives_way() {
     let mut fixture = HistoryFixture::new();
-    fixture.create(RUN, &array("a")).unwrap();
+    fixture.create(RUN, &indexed_job("a")).unwrap();
     fixture.create_index("a", 0).unwrap();
     let mut record = fixture.cluster.list("Task").remove(0);
     record["metadata"] = fixture.cluster.list("Pod")[0]["metadata"].clone();
@@ -237,43 +239,7 @@ fn the_record_of_a_deleted_index_gives_way() {
     assert_eq!(fixture.names("Task"), "a-0 a-1");
     fixture.create(RUN, &task("new")).unwrap();
     assert_eq!(fixture.names("Task"), "a-0 new");
-}
-
-#[test]
-fn waiting_indexes_share_each_limit_and_give_way_to_other_work() {
-    for entry in ["pods", "tasks", "requests.cpu", "count/pods", TASKS] {
-        let mut fixture = HistoryFixture::new();
-        fixture.limit(&json!({entry: 4}));
-        for (job, admitted) in [("a", 4), ("b", 2)] {
-            fixture.create(RUN, &array(job)).unwrap();
-            let created = (0..5).take_while(|index| fixture.create_index(job, *index).is_ok());
-            assert_eq!(created.count(), admitted, "{entry}");
-        }
-        fixture.create_index("a", 2).unwrap_err();
-        assert_eq!(fixture.names("Pod"), "a-0 a-1 b-0 b-1");
-
-        fixture.store("Task", "b-1", &json!({"status": {"state": "Running"}}));
-        for name in ["s1", "s2", "s3"] {
-            fixture.create(APPLY, &pod(name, "Always")).unwrap();
-        }
-        fixture.assert_usage_is_exact();
-        fixture.create(APPLY, &pod("s4", "Always")).unwrap_err();
-        assert_eq!(fixture.names("Task"), "b-1 s1 s2 s3", "{entry}");
-    }
-}
-
-#[test]
-fn a_new_array_gets_a_place_among_more_arrays_than_places() {
-    let mut fixture = HistoryFixture::new();
-    fixture.limit(&json!({"pods": 2}));
-    for job in ["a", "b", "c"] {
-        fixture.create(RUN, &array(job)).unwrap();
-        fixture.create_index(job, 0).unwrap();
-    }
-    assert_eq!(fixture.names("Pod"), "b-0 c-0");
-    for job in ["a", "b", "c"] {
-        fixture.create_index(job, 1).unwrap_err();
-    }
+    assert_eq!(fixture.rows(), "a-1");
 }
 
 #[test]

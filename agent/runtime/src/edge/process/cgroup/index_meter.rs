@@ -1,0 +1,182 @@
+//! Attributes what happens in a pilot's cgroups to the index that runs.
+//!
+//! The kernel cannot reset its counts of OOM kills and refused forks. A pilot therefore ends once
+//! one of them has changed, and each index starts with the counts of a new run.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::{ForkWatch, OomWatch, memory_cgroup, oom_cause};
+use crate::edge::process::usage::{field, read_or_empty};
+use crate::{ForkRefusal, OomScope, RunSpec};
+
+/// Earlier indexes may keep the memory limit divided by this number from the next one.
+const LEFTOVER_DIVISOR: u64 = 32;
+
+/// The open counters of a pilot's cgroups.
+#[derive(Debug)]
+pub(in crate::edge::process) struct IndexMeter {
+    memory: Option<MemoryCounters>,
+    fork_watch: ForkWatch,
+    /// The files that count refused forks, and their content at the pilot's start.
+    fork_counters: Vec<(File, String)>,
+}
+
+/// What the cgroups show about the run of one index.
+#[derive(Debug, Default)]
+pub(in crate::edge::process) struct IndexMeasurement {
+    pub(in crate::edge::process) oom: Option<OomScope>,
+    pub(in crate::edge::process) fork_refusal: Option<ForkRefusal>,
+    /// How far the usage has risen during the run, or 0 if the kernel cannot reset the peak.
+    pub(in crate::edge::process) peak_memory_bytes: u64,
+    /// Whether the cgroups can take no further index.
+    pub(in crate::edge::process) is_spent: bool,
+}
+
+#[derive(Debug)]
+struct MemoryCounters {
+    cgroup: PathBuf,
+    limit_bytes: Option<u64>,
+    oom_watch: Option<OomWatch>,
+    events: Option<File>,
+    usage: Option<File>,
+    /// cgroup v2 can reset it since Linux 6.12, and only for the descriptor that is written to.
+    peak: Option<File>,
+    /// The usage at the last reset: mostly the page cache of earlier indexes.
+    base_bytes: u64,
+}
+
+impl IndexMeter {
+    pub(in crate::edge::process) fn start(spec: &RunSpec) -> Self {
+        let fork_watch = ForkWatch::start(&spec.cgroups);
+        let paths = fork_watch.counter_files().into_iter();
+        let files = paths.filter_map(|path| File::open(path).ok());
+        let with_content = |file: File| {
+            let content = read_text(&file);
+            (file, content)
+        };
+        Self {
+            memory: memory_cgroup(&spec.cgroups).map(|cgroup| MemoryCounters::open(cgroup, spec)),
+            fork_counters: files.map(with_content).collect(),
+            fork_watch,
+        }
+    }
+
+    /// Measures a run whose processes have exited, and starts to measure the next.
+    pub(in crate::edge::process) fn measure(&mut self) -> IndexMeasurement {
+        let memory = self.memory.as_mut().map(MemoryCounters::measure);
+        let mut measurement = memory.unwrap_or_default();
+
+        let mut counters = self.fork_counters.iter();
+        if counters.any(|(file, before)| read_text(file) != *before) {
+            measurement.fork_refusal = self.fork_watch.refusal();
+            measurement.is_spent = true;
+        }
+        measurement
+    }
+}
+
+impl MemoryCounters {
+    fn open(cgroup: &Path, spec: &RunSpec) -> Self {
+        let open = |names: [&str; 2], is_written: bool| {
+            let mut options = File::options();
+            options.read(true).write(is_written);
+            let mut paths = names.iter().map(|name| cgroup.join(name));
+            paths.find_map(|path| options.open(path).ok())
+        };
+        let mut counters = Self {
+            cgroup: cgroup.to_path_buf(),
+            limit_bytes: spec.limits.memory_bytes,
+            oom_watch: OomWatch::start(&spec.cgroups),
+            events: open(["memory.events", "memory.oom_control"], false),
+            usage: open(["memory.current", "memory.usage_in_bytes"], false),
+            peak: open(["memory.peak", "memory.max_usage_in_bytes"], true),
+            base_bytes: 0,
+        };
+        counters.reset_peak();
+        counters
+    }
+
+    fn measure(&mut self) -> IndexMeasurement {
+        let events = self.events.as_ref().map(read_text).unwrap_or_default();
+        let oom = if field(&events, "oom_kill").unwrap_or(0) > 0 {
+            oom_cause(&self.cgroup, self.oom_watch.as_ref())
+        } else {
+            None
+        };
+        let peak_bytes = self.peak.as_ref().map_or(0, read_number);
+        let peak_memory_bytes = peak_bytes.saturating_sub(self.base_bytes);
+
+        self.reset_peak();
+        IndexMeasurement {
+            oom,
+            fork_refusal: None,
+            peak_memory_bytes,
+            is_spent: oom.is_some() || self.has_leftovers(),
+        }
+    }
+
+    fn reset_peak(&mut self) {
+        self.peak.take_if(|peak| peak.write_at(b"0", 0).is_err());
+        self.base_bytes = self.usage.as_ref().map_or(0, read_number);
+    }
+
+    /// Whether files in memory, or shared memory, would take a noticeable part of the next index's
+    /// limit. The kernel reclaims the page cache when that index needs it.
+    fn has_leftovers(&self) -> bool {
+        let Some(limit_bytes) = self.limit_bytes else {
+            return false;
+        };
+        let bytes_max = limit_bytes / LEFTOVER_DIVISOR;
+        if self.base_bytes <= bytes_max {
+            return false;
+        }
+        let stat = read_or_empty(&self.cgroup.join("memory.stat"));
+        let bytes = |name: &str| field(&stat, name).unwrap_or(0);
+        bytes("shmem").max(bytes("unevictable")) > bytes_max
+    }
+}
+
+/// Reads a small cgroup file with one system call.
+fn read_text(file: &File) -> String {
+    let mut buffer = [0; 512];
+    let length = file.read_at(&mut buffer, 0).unwrap_or(0);
+    String::from_utf8_lossy(&buffer[..length]).into_owned()
+}
+
+fn read_number(file: &File) -> u64 {
+    read_text(file).trim().parse().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn an_oom_kill_or_files_in_memory_spend_the_cgroup() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |file: &str, text: &str| fs::write(root.path().join(file), text).unwrap();
+        write("memory.stat", "file 900\nshmem 0\n");
+        write("memory.current", "900\n");
+        write("memory.events", "oom 0\noom_kill 0\n");
+        let mut spec = RunSpec {
+            cgroups: vec![root.path().to_path_buf()],
+            ..RunSpec::default()
+        };
+        spec.limits.memory_bytes = Some(1_000);
+        let mut meter = IndexMeter::start(&spec);
+        assert!(!meter.measure().is_spent);
+
+        write("memory.stat", "file 900\nshmem 500\n");
+        let filled = meter.measure();
+        assert!(filled.is_spent && filled.oom.is_none());
+
+        write("memory.stat", "file 900\nshmem 0\n");
+        write("memory.events", "oom 1\noom_kill 1\n");
+        let killed = meter.measure();
+        assert!(killed.is_spent && killed.oom == Some(OomScope::Limit));
+    }
+}

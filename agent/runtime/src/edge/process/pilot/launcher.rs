@@ -1,0 +1,252 @@
+//! The launcher: a child of the supervisor that is isolated once, and then starts each index.
+//!
+//! It has the command's user, cgroups and namespaces, and so needs no privilege to start the command
+//! with vfork. As a subreaper, it knows without a look at `/proc` whether an index has left a process.
+
+use std::io::{self, ErrorKind, PipeWriter, Read};
+use std::os::fd::OwnedFd;
+use std::process::ExitCode;
+
+use manifests::codec;
+use manifests::kinds::submission::Script;
+use rustix::io::retry_on_intr;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use rustix::process::{Pid, getpid, set_child_subreaper, setsid};
+use serde::{Deserialize, Serialize};
+
+use crate::container_spec::ProcessPlan;
+use crate::edge::kernel::exec::ExecArguments;
+use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::raw::{self, ChildWait, ReapedChild};
+use crate::edge::kernel::signals::SignalRelay;
+use crate::edge::process::exit_status::ProcessExit;
+use crate::edge::process::launch::{self, LaunchStage};
+use crate::edge::process::{program, script};
+use crate::pilot::IndexRunId;
+use crate::script::ScriptPlan;
+
+/// The most text that an event carries.
+const MESSAGE_BYTES_MAX: u64 = 4_096;
+
+/// The size of the largest event. JSON takes up to six bytes for one of a message.
+pub(super) const EVENT_BYTES_MAX: usize = 32 << 10;
+
+/// What becomes of an index that the supervisor has asked for, in the order of the variants.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum IndexEvent {
+    /// Its process could not be created or isolated, so it has not run.
+    Refused(String),
+    /// Its command runs, as this process or as the child of this init process.
+    Started(i32),
+    /// Its process could not execute the command.
+    NotLaunched(String),
+    /// Its command has exited, and has left other processes.
+    Exited(ProcessExit),
+    /// All its processes have exited.
+    Ended(ProcessExit, ProcessUsage),
+    /// The launcher, or the first process of the container, has been killed.
+    Lost,
+}
+
+/// What the processes of an index have used.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct ProcessUsage {
+    pub(super) cpu_us: u64,
+    /// The peak of the largest process.
+    pub(super) resident_bytes: u64,
+}
+
+impl ProcessUsage {
+    pub(super) fn add(&mut self, child: &ReapedChild) {
+        self.cpu_us += child.cpu_us;
+        self.resident_bytes = self.resident_bytes.max(child.resident_bytes);
+    }
+}
+
+/// A forked child of the supervisor that is about to become the launcher.
+#[derive(Debug)]
+pub(in crate::edge::process) struct LauncherStage {
+    pub(super) stage: LaunchStage,
+    pub(super) socket: OwnedFd,
+    pub(super) script: Option<Script>,
+}
+
+struct Launcher {
+    /// The pilot's plan, without the steps that have been applied.
+    plan: ProcessPlan,
+    script: Option<Script>,
+    socket: OwnedFd,
+    this_process: ParentProcess,
+    single_threaded: SingleThreaded,
+}
+
+/// What a process is once an index has been spawned.
+enum Spawned {
+    /// The launcher. It has the command's process, and the reason if that cannot execute the command.
+    Launcher(Pid, Option<String>),
+    /// A fork of the launcher, which must execute the command or write the reason to this pipe.
+    Command(PipeWriter),
+}
+
+impl LauncherStage {
+    /// Isolates this process, and starts indexes until the supervisor closes the socket. The end of
+    /// the stage's error pipe tells the supervisor that the launcher is ready.
+    pub(in crate::edge::process) fn run(mut self) -> io::Result<ExitCode> {
+        let this_process = match self.isolate() {
+            Ok(this_process) => this_process,
+            Err(error) => return Ok(launch::fail_setup(&mut self.stage.error_pipe, &error)),
+        };
+        let launcher = Launcher {
+            plan: ProcessPlan {
+                steps: Vec::new(),
+                ..self.stage.plan.clone()
+            },
+            script: self.script,
+            socket: self.socket,
+            this_process,
+            single_threaded: self.stage.single_threaded,
+        };
+        drop(self.stage);
+        launcher.serve()
+    }
+
+    fn isolate(&self) -> io::Result<ParentProcess> {
+        // The task's seccomp profile may forbid these calls, so they come first.
+        let this_process = ParentProcess::current()?;
+        set_child_subreaper(Some(getpid()))?;
+        raw::set_cloexec_on_all()?;
+        // A signal for all of a user's processes must not end the launcher. Exec unblocks them.
+        SignalRelay::block()?;
+
+        self.stage.prepare()?;
+        launch::set_non_dumpable()?;
+        Ok(this_process)
+    }
+}
+
+impl Launcher {
+    fn serve(self) -> io::Result<ExitCode> {
+        while let Some(id) = self.receive()? {
+            let mut plan = self.plan.for_index(id, self.script.as_ref());
+            match self.spawn(&mut plan) {
+                Ok(Spawned::Launcher(command, failure)) => {
+                    let started = IndexEvent::Started(command.as_raw_pid());
+                    self.send(&failure.map_or(started, IndexEvent::NotLaunched))?;
+                    self.wait_for_all(command)?;
+                }
+                Ok(Spawned::Command(error_pipe)) => return Ok(self.exec(plan, error_pipe)),
+                Err(error) => self.send(&IndexEvent::Refused(launch::setup_failure(&error)))?,
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn receive(&self) -> io::Result<Option<IndexRunId>> {
+        let mut buffer = [0_u8; 32];
+        let (length, _) =
+            retry_on_intr(|| recv(&self.socket, &mut buffer[..], RecvFlags::empty()))?;
+        if length == 0 {
+            return Ok(None);
+        }
+        let (index, run) = codec::from_slice(&buffer[..length])?;
+        Ok(Some(IndexRunId { index, run }))
+    }
+
+    fn send(&self, event: &IndexEvent) -> io::Result<()> {
+        let json = serde_json::to_vec(event)?;
+        retry_on_intr(|| send(&self.socket, &json, SendFlags::NOSIGNAL))?;
+        Ok(())
+    }
+
+    fn spawn(&self, plan: &mut ProcessPlan) -> io::Result<Spawned> {
+        // The directory may have been replaced. One that only root could enter stays the current one.
+        match launch::enter_working_dir(plan) {
+            Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        if !plan.script.as_ref().is_some_and(ScriptPlan::copies_output)
+            && let Some(command) = self.try_vfork(plan)?
+        {
+            return Ok(Spawned::Launcher(command, None));
+        }
+
+        let (errors, error_pipe) = io::pipe()?;
+        let Some(command) = self.single_threaded.fork()? else {
+            return Ok(Spawned::Command(error_pipe));
+        };
+        drop(error_pipe);
+        let mut message = Vec::new();
+        // The command may run by now, so an error must not turn into a refusal.
+        let _as_far_as_it_goes = errors.take(MESSAGE_BYTES_MAX).read_to_end(&mut message);
+        let failure = (!message.is_empty()).then(|| String::from_utf8_lossy(&message).into_owned());
+        Ok(Spawned::Launcher(command, failure))
+    }
+
+    /// Returns `None` if nothing was started. As in `spawn.rs`, a fork then explains the failure, or
+    /// runs a script that has no shebang line.
+    fn try_vfork(&self, plan: &mut ProcessPlan) -> io::Result<Option<Pid>> {
+        script::launch::complete(plan);
+        let Ok((argv, environment)) = program::exec_strings(plan, plan.argv0.as_ref()) else {
+            return Ok(None);
+        };
+        let candidates = program::c_strings(program::candidates(plan).into_iter())?;
+        let mut arguments = ExecArguments::new(&argv, &environment);
+        if plan.script.is_some() && !plan.env.contains_key(script::launch::PID_VARIABLE) {
+            arguments.add_pid_variable(script::launch::PID_VARIABLE);
+        }
+
+        self.single_threaded.vfork(&|| {
+            if self.detach().is_ok() {
+                arguments.exec_first(&candidates);
+            }
+        })
+    }
+
+    /// Runs in the command's process, and allocates no memory unless the launcher has died.
+    fn detach(&self) -> io::Result<()> {
+        setsid()?;
+        launch::restore_death_signal(&self.this_process)
+    }
+
+    /// Runs in a fork of the launcher.
+    fn exec(self, mut plan: ProcessPlan, mut error_pipe: PipeWriter) -> ExitCode {
+        if let Err(error) = self.detach() {
+            return launch::fail_setup(&mut error_pipe, &error);
+        }
+        let single_threaded = self.single_threaded;
+        drop(self);
+        match launch::exec_command(&mut plan, single_threaded, &mut error_pipe) {
+            Ok(copier) => {
+                drop(error_pipe);
+                copier.run()
+            }
+            Err(code) => code,
+        }
+    }
+
+    /// Reaps the command and all that it has started. The supervisor kills what the command leaves.
+    fn wait_for_all(&self, command: Pid) -> io::Result<()> {
+        let mut usage = ProcessUsage::default();
+        let status = loop {
+            let ChildWait::Reaped(child) = raw::reap_child(true)? else {
+                return Err(io::Error::other("the command's process is missing"));
+            };
+            usage.add(&child);
+            if child.pid == command.as_raw_pid() {
+                break ProcessExit::from(&child);
+            }
+        };
+
+        let mut has_leftovers = false;
+        loop {
+            match raw::reap_child(has_leftovers)? {
+                ChildWait::Reaped(child) => usage.add(&child),
+                ChildWait::AllRunning => {
+                    self.send(&IndexEvent::Exited(status))?;
+                    has_leftovers = true;
+                }
+                ChildWait::NoChildren => return self.send(&IndexEvent::Ended(status, usage)),
+            }
+        }
+    }
+}

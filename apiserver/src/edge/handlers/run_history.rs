@@ -1,0 +1,224 @@
+//! `runhistories/NAME/log` and `runhistories/NAME/archive`: proxies the log and the files of a row to
+//! the agent that keeps them.
+//!
+//! The parameters `uid` and `attempt` select the row's source. The agent's name and the users who may
+//! read the files come from the store, never from the request.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use client::pipe::FRAMED_MEDIA_TYPE;
+use http::HeaderMap;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use hyper::body::Incoming;
+use manifests::kinds::run_history::RunHistory;
+use manifests::kinds::run_table::RunSource;
+use manifests::kinds::{GROUP, Task, VERSION};
+use objects::params::Params;
+use objects::status::{GroupResource, StatusError};
+use objects::task_subresources::LOG_PARAMETERS;
+use objects::{keys, object};
+use registry::read::ReadRevision;
+use store::StoreView;
+use tokio::task::spawn_blocking;
+
+use super::resources::RequestInfo;
+use super::{agent_proxy, exec, sandbox_files};
+use crate::edge::context::ApiContext;
+use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::{response, websocket};
+use crate::run_sources::{self, PLURAL};
+
+/// What a request wants of a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RowPart {
+    Log,
+    /// Files can hold secrets, so this is authorised and admitted as an exec.
+    Archive,
+}
+
+/// Returns the part that the path names, if it is one of these routes.
+pub(super) fn part(path: &ResourcePath) -> Option<RowPart> {
+    let is_history = (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, PLURAL);
+    if !is_history || path.namespace.is_none() {
+        return None;
+    }
+    match path.subresource.as_deref()? {
+        "log" => Some(RowPart::Log),
+        "archive" => Some(RowPart::Archive),
+        _ => None,
+    }
+}
+
+/// Forwards the request to the source's agent and streams its response.
+pub(super) async fn handle(
+    context: &ApiContext,
+    part: RowPart,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    if info.verb != "get" {
+        let resource = GroupResource::new(GROUP, PLURAL);
+        return Err(StatusError::method_not_allowed(&resource, info.verb));
+    }
+    let socket = websocket::upgrade_request(&request)?;
+    let selector = SourceSelector::new(&info.path, &info.params)?;
+    let view = context.engine.view(ReadRevision::Latest).await?;
+    let source = spawn_blocking(move || selector.find(&view)).await;
+    let source = source.map_err(StatusError::internal)??;
+
+    if part == RowPart::Archive {
+        return archive(context, info, &source).await;
+    }
+    let response = log(context, info, &source).await?;
+    Ok(match socket {
+        Some(socket) => socket
+            .binary()
+            .serve(response, context.limits.header_timeout),
+        None => response,
+    })
+}
+
+async fn log(
+    context: &ApiContext,
+    info: RequestInfo,
+    source: &RunSource,
+) -> Result<Response, StatusError> {
+    let mut query = agent_proxy::passed_query(LOG_PARAMETERS, &info.params)?;
+    query += &agent_proxy::passed_query(&["indexes", "run"], &info.params)?;
+    if source.is_pod && info.params.flag("previous") {
+        query += "&previous=true";
+    }
+    let (head, body) = call_agent(context, &info, source, "log", &query)
+        .await?
+        .into_parts();
+    if !head.status.is_success() {
+        let text = agent_proxy::error_text(body).await;
+        let code = head.status.as_u16();
+        return Err(agent_proxy::agent_failure(code, "log", &source.task, &text));
+    }
+
+    let guard = context.reauthorizer.register(info.grant);
+    let mut response = response::text(200, Body::new(guard.wrap(body, |_| Bytes::new())));
+    let framed = HeaderValue::from_static(FRAMED_MEDIA_TYPE);
+    if head.headers.get(CONTENT_TYPE) == Some(&framed) {
+        response.headers_mut().insert(CONTENT_TYPE, framed);
+    }
+    Ok(response)
+}
+
+async fn archive(
+    context: &ApiContext,
+    info: RequestInfo,
+    source: &RunSource,
+) -> Result<Response, StatusError> {
+    let file = sandbox_files::requested_path(&info.params);
+    let users = source.private_to.iter();
+    let users = users.map(|user| ("had the account or the variables", user.as_str()));
+    exec::check_users(context, &info, users)?;
+    if source.is_pod {
+        let options = sandbox_files::exec_options("archive", &file);
+        exec::admit_for_pod(context, &info, &source.task, ("exec", options)).await?;
+    }
+
+    let mut query = agent_proxy::passed_query(&["index", "run"], &info.params)?;
+    query += &format!("&path={}", sandbox_files::percent_encode(&file));
+    let response = call_agent(context, &info, source, "files/archive", &query).await?;
+    sandbox_files::relay(context, info, &source.task, &file, response).await
+}
+
+/// Requests a page of the source's run. `query` is empty or starts with `&`.
+async fn call_agent(
+    context: &ApiContext,
+    info: &RequestInfo,
+    source: &RunSource,
+    page: &str,
+    query: &str,
+) -> Result<http::Response<Incoming>, StatusError> {
+    let task = &source.task;
+    let Some(agent) = &source.agent else {
+        return Err(StatusError::bad_request(format!(
+            "this run of task \"{task}\" has no log and no files: it never started, or its agent is not known"
+        )));
+    };
+    // With the namespace, the agent refuses another tenant's run, whatever a history says.
+    let namespace = info.path.namespace.as_deref().unwrap_or_default();
+    let uid = sandbox_files::percent_encode(&source.uid);
+    let attempt = source.attempt;
+    let path = format!("/v1/tasks/{uid}/{attempt}/{page}?namespace={namespace}{query}");
+    match agent_proxy::call_agent(context, info, agent, (&path, &HeaderMap::new())).await {
+        Err(failure) if failure.code() == 404 => Err(failure.map_messages(|_| {
+            format!("the log and the files of task \"{task}\" were on agent \"{agent}\", which has been deleted")
+        })),
+        response => response,
+    }
+}
+
+/// The source that a request names.
+#[derive(Debug)]
+struct SourceSelector {
+    namespace: String,
+    history: String,
+    uid: String,
+    attempt: u32,
+    /// The name of a pilot, whose rows may not be recorded yet.
+    pilot: Option<String>,
+}
+
+impl SourceSelector {
+    fn new(path: &ResourcePath, params: &Params) -> Result<Self, StatusError> {
+        let Some(uid) = params.other("uid").filter(|uid| !uid.is_empty()) else {
+            return Err(StatusError::bad_request(
+                "uid: required. It is the uid of one of the history's `spec.runs.sources`",
+            ));
+        };
+        let word = params.other("attempt").unwrap_or("0");
+        let attempt = word.parse().map_err(|_digits| {
+            StatusError::bad_request(format!("attempt: {word:?} is not an attempt number"))
+        })?;
+        Ok(Self {
+            namespace: path.namespace.clone().unwrap_or_default(),
+            history: path.name.clone().unwrap_or_default(),
+            uid: uid.to_owned(),
+            attempt,
+            pilot: params.other("task").map(str::to_owned),
+        })
+    }
+
+    /// A pilot may have been deleted since the client saw it. The history then has its rows.
+    fn find(&self, view: &StoreView) -> Result<RunSource, StatusError> {
+        let sources = match self.live_pilot(view) {
+            Some(source) => vec![source],
+            None => run_sources::find(view, &self.namespace, &self.history, &self.uid),
+        };
+        let Some(source) = sources.iter().find(|source| source.attempt == self.attempt) else {
+            let Self { uid, attempt, .. } = self;
+            let missing = StatusError::not_found(&GroupResource::new(GROUP, PLURAL), &self.history);
+            return Err(missing.map_messages(|_| {
+                format!(
+                    "run history {:?} does not exist, or has no source with the uid {uid:?} and the attempt {attempt}",
+                    self.history
+                )
+            }));
+        };
+        // A Task does not record the agents of its earlier attempts. Often it is that of the last.
+        let agent = source.agent.clone();
+        Ok(RunSource {
+            agent: agent.or_else(|| sources.iter().find_map(|other| other.agent.clone())),
+            ..source.clone()
+        })
+    }
+
+    fn live_pilot(&self, view: &StoreView) -> Option<RunSource> {
+        let key = keys::object(GROUP, "tasks", Some(&self.namespace), self.pilot.as_ref()?);
+        let task: Task = object::decode_as(&view.get(&key)?.value)?;
+        let pilot = task.spec.pilot.as_ref()?;
+        // A role may allow only this history.
+        let head = RunHistory::job_head_name(&pilot.job, &pilot.job_uid);
+        if head != run_sources::head_name(&self.history) {
+            return None;
+        }
+        Some(RunSource::of(&task)).filter(|source| source.uid == self.uid)
+    }
+}

@@ -1,0 +1,132 @@
+//! Creates the pilots that an array lacks, and deletes the pending ones that it does not need.
+
+use jiff::SignedDuration;
+use manifests::bundle::TransactionVerb;
+
+use super::{ArraySync, PILOTS_PER_PLAN_MAX};
+use crate::array::new_pilots::{
+    ARRAY_PENDING_MIN, create_pilot, namespace_allowance, quota_allowance,
+};
+use crate::array::start_failures;
+use crate::controller::BATCH_MAX;
+use crate::job::completion::START_FAILED;
+use crate::object::ApiObject;
+
+/// The end of another array's pilot does not queue an array that waits for its namespace's quota.
+const QUOTA_POLL: SignedDuration = SignedDuration::from_secs(1);
+
+impl ArraySync<'_> {
+    /// Writes all pilots. Returns the number of new ones.
+    pub(super) fn scale(&mut self, free_count: usize, is_stopping: bool) -> usize {
+        let bound = self.pilots.iter().filter(|pilot| pilot.is_bound()).count();
+        let wanted = free_count.min(self.parallelism().saturating_sub(bound));
+        let pending = self.release_surplus(wanted);
+        self.write_pilots();
+        if is_stopping {
+            return 0;
+        }
+
+        let missing = wanted
+            .min(ARRAY_PENDING_MIN.max(bound))
+            .saturating_sub(pending);
+        let missing = missing.min(self.backoff_allowance());
+        let is_rejected = self
+            .context
+            .failure
+            .is_some_and(|failure| failure.verb == TransactionVerb::Create);
+        if missing == 0 || is_rejected {
+            return 0;
+        }
+        let count = missing
+            .min(self.shared_allowance(pending, bound))
+            .min(self.context.creates_max);
+        let failures = self.progress.start_failures.as_ref();
+        let avoided = failures.map_or(&[][..], |failures| &failures.agents);
+        for _ in 0..count {
+            let creation = create_pilot(
+                self.job,
+                self.spec,
+                &self.template.hash,
+                avoided,
+                self.context,
+            );
+            self.plan.operations.push(creation);
+        }
+        count
+    }
+
+    fn write_pilots(&mut self) {
+        for pilot in self.pilots.iter().filter(|pilot| pilot.is_selected) {
+            let has_space = self.plan.operations.len() < PILOTS_PER_PLAN_MAX;
+            if pilot.must_be_written() || (has_space && pilot.has_new_order()) {
+                pilot.write(&mut self.plan);
+            } else if pilot.has_new_order() {
+                self.plan.requeue(self.context.now);
+            }
+        }
+    }
+
+    /// Releases the pending pilots that are stale, or more than `wanted`. Returns how many remain.
+    fn release_surplus(&mut self, wanted: usize) -> usize {
+        let mut pending = Vec::from_iter(self.pilots.iter_mut().filter(|pilot| pilot.is_pending()));
+        // The oldest are the first in the allocator's queue.
+        pending.sort_by_key(|pilot| pilot.task.created());
+        let mut kept = 0;
+        let mut remaining = pending.len();
+        let mut releases_left = BATCH_MAX;
+        for pilot in pending {
+            if kept < wanted && pilot.cached.spec.template_hash == self.template.hash {
+                kept += 1;
+            } else if pilot.is_selected && releases_left > 0 {
+                pilot.release();
+                releases_left -= 1;
+                remaining -= 1;
+            }
+        }
+        remaining
+    }
+
+    /// Returns how many pilots may be created although others have failed to start. Those that have
+    /// worked are always replaced, so that a broken host does not slow the healthy ones.
+    fn backoff_allowance(&mut self) -> usize {
+        let Some(failures) = &self.progress.start_failures else {
+            return usize::MAX;
+        };
+        let end = start_failures::backoff_end(failures, self.context.now);
+        if end.is_some() || failures.backoffs > 0 {
+            self.obstacle
+                .get_or_insert_with(|| (START_FAILED, failures.message.clone()));
+        }
+        // The array fails unless one of the pilots that it still has starts an index.
+        if start_failures::is_hopeless(failures) {
+            return 0;
+        }
+        let Some(end) = end else {
+            return usize::MAX;
+        };
+        self.plan.requeue(end);
+        self.retired
+    }
+
+    /// Returns how many pilots the limits that the namespace's arrays share allow.
+    fn shared_allowance(&mut self, pending: usize, bound: usize) -> usize {
+        let namespace = self.job.namespace();
+        let allowance = namespace_allowance(self.census, namespace, pending, bound);
+        let Some((quota, left)) = quota_allowance(self.census, namespace, self.context.cache)
+        else {
+            return allowance;
+        };
+        if left == 0 {
+            self.plan.requeue(self.context.now + QUOTA_POLL);
+        }
+        if left == 0 && pending + bound == 0 {
+            let message = format!(
+                "other arrays use nine tenths of the Tasks that quota {} allows, and the rest is kept for \
+                 other work; the array starts as their pilots end",
+                quota.name()
+            );
+            self.obstacle = Some(("TooManyPilots", message));
+        }
+        allowance.min(left)
+    }
+}

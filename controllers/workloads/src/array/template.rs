@@ -1,0 +1,85 @@
+//! `PilotTemplate`: what an array's Job says about its pilots.
+
+use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use k8s_openapi::api::core::v1::{Taint, Toleration};
+use manifests::selector::tolerates;
+use serde_json::json;
+
+use super::results::counts_disruptions;
+use crate::cache::WorkloadCache;
+use crate::controller::short_hash;
+use crate::endpoint_task::EndpointTask;
+use crate::object::{ApiObject, NamespacedName};
+
+/// The annotation of a template with the files that the agent fetches into the sandbox.
+const URIS_ANNOTATION: &str = "stoa.dev/uris";
+
+/// It is kept until the Job changes, because the template may have a long script.
+#[derive(Debug)]
+pub(super) struct PilotTemplate {
+    pub job_uid: String,
+    pub hash: String,
+    /// Whether an index would find what the one before it has left in a volume or a fetched file.
+    pub needs_pilot_per_index: bool,
+    /// Whether an index that may have started must not simply start again. A pilot then holds one
+    /// index at a time, so that its loss leaves only that one in doubt.
+    pub counts_disruptions: bool,
+    /// The size of the template and of the Job's annotations, which each write of the Job repeats.
+    pub bytes: usize,
+    tolerations: Vec<Toleration>,
+}
+
+impl PilotTemplate {
+    pub(super) fn new(job: &Job, spec: &JobSpec) -> Self {
+        let mut template = spec.template.clone();
+        let pod = template.spec.get_or_insert_default();
+        // A longer time limit is passed on to the pilots that run.
+        pod.active_deadline_seconds = None;
+        let mut volumes = pod.volumes.iter().flatten();
+        let has_empty_dir = volumes.any(|volume| volume.empty_dir.is_some());
+        let tolerations = pod.tolerations.clone().unwrap_or_default();
+
+        let annotations = template
+            .metadata
+            .as_ref()
+            .and_then(|metadata| metadata.annotations.as_ref());
+        let has_uris = annotations.is_some_and(|all| all.contains_key(URIS_ANNOTATION));
+        let text = json!(template).to_string();
+        let job_annotations = job.metadata.annotations.iter().flatten();
+        Self {
+            job_uid: job.uid().to_owned(),
+            hash: short_hash(text.as_bytes()),
+            needs_pilot_per_index: has_empty_dir || has_uris,
+            counts_disruptions: counts_disruptions(spec),
+            bytes: text.len() + job_annotations.map(|(_, value)| value.len()).sum::<usize>(),
+            tolerations,
+        }
+    }
+
+    /// Whether the pilot's agent would get no new pilot.
+    pub(super) fn is_agent_closed(&self, task: &EndpointTask, cache: &WorkloadCache) -> bool {
+        let name = task.spec.agent.as_deref().unwrap_or_default();
+        cache
+            .agents
+            .get(&NamespacedName::new("", name))
+            .is_some_and(|agent| {
+                let mut taints = agent.spec.taints.iter();
+                agent.spec.unschedulable
+                    || agent.spec.drain.is_some()
+                    || taints.any(|taint| self.is_repelled(task, taint, cache))
+            })
+    }
+
+    fn is_repelled(&self, task: &EndpointTask, taint: &Taint, cache: &WorkloadCache) -> bool {
+        if taint.effect == "PreferNoSchedule" || tolerates(&self.tolerations, taint) {
+            return false;
+        }
+        let key = NamespacedName::new(task.namespace(), &task.spec.framework);
+        let framework = cache.frameworks.get(&key);
+        if framework.is_some_and(|framework| tolerates(&framework.spec.tolerations, taint)) {
+            return false;
+        }
+        let mut pools = cache.pools_of(&key);
+        !pools.any(|pool| tolerates(&pool.spec.tolerations, taint))
+    }
+}
