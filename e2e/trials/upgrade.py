@@ -26,9 +26,8 @@ from threading import Event, Thread
 import soak
 from local_cluster import Cluster, Json, container, wait
 from mesos_client import MesosClient, scalars
+from process_cluster import AGENTS, SERVERS, ProcessCluster, run_isolated
 
-SERVERS = {f"s{n}": f"127.0.0.{n}" for n in (1, 2, 3)}
-AGENTS = {"a1": 5051, "a2": 5052}
 # No other process sleeps for this long.
 LONG_COMMAND = "sleep 86401"
 LONG_MESOS_ID = "0"
@@ -42,58 +41,14 @@ FRAMEWORKS = ("external", "mine")
 INDEXES = range(1, len(SERVERS) + len(AGENTS) + 4)
 
 
-class UpgradedCluster(Cluster):
-    """A cluster whose processes can each have another binary."""
-
-    def __init__(self, stoa: str, directory: Path) -> None:
-        super().__init__(stoa, directory)
-        self.up_output = f"mesos {SERVERS['s1']}:5050"
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-
-    def flags(self, name: str) -> list[str]:
-        if name in AGENTS:
-            servers = ",".join(f"https://{address}:7443" for address in SERVERS.values())
-            return ["agent", f"--server={servers}", f"--listen=127.0.0.1:{AGENTS[name]}", self.token("agent")]
-        address = SERVERS[name]
-        flags = ["server", f"--listen={address}:7443", f"--peer-listen={address}:7444", f"--mesos-listen={address}:5050"]
-        return flags if name == "s1" else [*flags, f"--join=https://{SERVERS['s1']}:7443", self.token("server")]
-
-    def token(self, role: str) -> str:
-        return f"--token={(self.directory / 's1/tokens' / role).read_text().strip()}"
-
-    def stop(self, name: str) -> None:
-        if process := self.processes.pop(name, None):
-            process.terminate()
-            process.wait()
-
-    def restart(self, name: str, binary: str) -> None:
-        self.stop(name)
-        with (self.directory / f"{name}.log").open("a") as log:
-            command = [binary, *self.flags(name), f"--name={name}", f"--data-dir={self.directory / name}"]
-            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
-        version = subprocess.check_output([binary, "--version"], text=True).split()[1]
-        wait(lambda: self.is_ready(name, version))
-
-    def is_ready(self, name: str, version: str) -> bool:
-        with suppress(subprocess.CalledProcessError):
-            if name in AGENTS:
-                return self.stoa("get", f"agent/{name}", "-o=jsonpath={.status.phase} {.status.version}") == f"Ready {version}"
-            members = [line.split() for line in self.stoa("member", "list").splitlines()]
-            return any(row[:1] == [name] and {"Leader", "Follower"} & set(row) for row in members)
-        return False
-
-    def has_new_data_version(self) -> bool:
-        return any(VERSION_RISEN.search((self.directory / f"{name}.log").read_text()) for name in SERVERS)
-
-    def create(self, version: str, kind: str, name: str, spec: Json, **labels: str) -> None:
-        metadata = {"name": name, "labels": labels}
-        self.stoa("create", "-f", "-", manifest={"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
+def has_new_data_version(cluster: Cluster) -> bool:
+    return any(VERSION_RISEN.search((cluster.directory / f"{name}.log").read_text()) for name in SERVERS)
 
 
 class Load:
     """Writes ConfigMaps and requests a page, until it is checked."""
 
-    def __init__(self, cluster: UpgradedCluster, image: str) -> None:
+    def __init__(self, cluster: ProcessCluster, image: str) -> None:
         self.cluster = cluster
         self.acknowledged: list[str] = []
         self.responses: list[bool] = []
@@ -208,7 +163,7 @@ class ArrayJob:
             sys.exit(f"the array's logs should have one start and one end of each index, but are {lines}")
 
 
-def start_schedulers(cluster: UpgradedCluster, example: Path) -> subprocess.Popen[bytes]:
+def start_schedulers(cluster: ProcessCluster, example: Path) -> subprocess.Popen[bytes]:
     """Returns the library's scheduler. Nothing restarts it, because its driver must outlast the upgrade."""
     for framework in FRAMEWORKS:
         cluster.create("stoa.dev/v1", "Framework", framework, {"pool": "default", "scheduler": "External"})
@@ -226,7 +181,7 @@ def library_beside(example: Path) -> Path:
     return (example / "../../../framework").resolve()
 
 
-def run_external(cluster: UpgradedCluster, name: str, command: str, state: str, agent: str) -> None:
+def run_external(cluster: ProcessCluster, name: str, command: str, state: str, agent: str) -> None:
     """Runs a task of each scheduler. The library's example launches its task on `agent`."""
     for framework in FRAMEWORKS:
         spec = {"framework": framework, "command": command.split(), "resources": {"cpus": "0.1", "mem": "32Mi"}}
@@ -234,7 +189,7 @@ def run_external(cluster: UpgradedCluster, name: str, command: str, state: str, 
         cluster.stoa("wait", f"task/{framework}-{name}", f"--for=jsonpath={{.status.state}}={state}", soak.WAIT)
 
 
-def start_database(cluster: UpgradedCluster, image: str) -> None:
+def start_database(cluster: ProcessCluster, image: str) -> None:
     """The Pod adds a line to its claim at each start."""
     main = container(image, "/bin/sh", "-c", f"echo started >>/data/log; exec {LONG_COMMAND}")
     main["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
@@ -247,7 +202,7 @@ def long_task_pids() -> list[str]:
     return subprocess.run(["pgrep", "-xf", LONG_COMMAND], capture_output=True, text=True, check=False).stdout.split()
 
 
-def upgrade(cluster: UpgradedCluster, new: str, example: Path) -> None:
+def upgrade(cluster: ProcessCluster, new: str, example: Path) -> None:
     image = cluster.build_image()
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
     cluster.create("v1", "PersistentVolumeClaim", "data", claim)
@@ -264,10 +219,10 @@ def upgrade(cluster: UpgradedCluster, new: str, example: Path) -> None:
     # The clients use s1. So it serves them as an old follower of a new leader, and then the other way round.
     # The agent a1 is upgraded with s2, as on a host that runs both, and then works under an old leader.
     for name, leader in ("s2", "s2"), ("a1", "s3"), ("s1", "s3"), ("s3", "s1"), ("a2", "s2"):
-        if name in SERVERS and cluster.has_new_data_version():
+        if name in SERVERS and has_new_data_version(cluster):
             sys.exit(f"the data version has risen before the upgrade of {name}")
         if name == "a2":
-            wait(cluster.has_new_data_version)
+            wait(lambda: has_new_data_version(cluster))
         cluster.restart(name, new)
         soak.transfer_leadership(cluster, leader)
         for workload in workloads:
@@ -300,14 +255,12 @@ def main() -> None:
     if filecmp.cmp(args.old, args.new, shallow=False):
         parser.error("the old and the new binary are the same")
     if not args.isolated:
-        # The shell is process 1, so every process ends with it.
-        unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", 'ip link set lo up; "$@"; exit', "-"]
-        sys.exit(subprocess.call([*unshare, sys.executable, "-B", *sys.argv, "--isolated"]))
+        run_isolated()
     directory = Path(tempfile.mkdtemp(prefix="stoa-upgrade-"))
     directory.chmod(0o755)
     print(f"after a failure, the logs stay in {directory}", flush=True)
     os.environ["KUBECONFIG"] = str(directory / "s1/kubeconfig")
-    cluster = UpgradedCluster(args.old, directory)
+    cluster = ProcessCluster(args.old, directory)
     try:
         for name in *SERVERS, *AGENTS:
             cluster.restart(name, args.old)
