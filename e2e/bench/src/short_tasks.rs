@@ -32,10 +32,12 @@ pub enum TaskRunner {
     Hyperqueue,
     /// One batch job of Nomad, with the driver `raw_exec`.
     Nomad,
-    /// Tasks of the built-in scheduler, from `stoa apply --wait`.
+    /// An administrator's Tasks of the built-in scheduler, from `stoa apply --wait`.
     Tasks,
-    /// `stoa run --script --array`.
-    Array,
+    /// The same by a tenant's user, whose commands are isolated.
+    TenantTasks,
+    /// `stoa run --script --array`, by a tenant's user.
+    TenantArray,
     /// Tasks of a scheduler that uses `stoa-framework`, from `stoa apply --wait`.
     Library,
     /// A Mesos framework that fills each offer.
@@ -57,6 +59,9 @@ pub struct Options {
     /// How long each command sleeps.
     #[arg(long, default_value_t = 0)]
     sleep_ms: u32,
+    /// Number of servers for `tenant-array`.
+    #[arg(long, default_value_t = 1)]
+    servers: usize,
     /// Runs of each system, of which the median counts.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -71,14 +76,15 @@ pub struct Options {
 /// Each system whose rate has a target, the system that it is compared with, and the target in percent.
 const COMPARISONS: [(TaskRunner, TaskRunner, f64); 4] = [
     (TaskRunner::Tasks, TaskRunner::Hyperqueue, 100.0),
-    (TaskRunner::Array, TaskRunner::Hyperqueue, 70.0),
+    (TaskRunner::TenantArray, TaskRunner::Hyperqueue, 200.0),
     (TaskRunner::Library, TaskRunner::Tasks, 80.0),
     (TaskRunner::Mesos, TaskRunner::Tasks, 80.0),
 ];
 
 impl TaskRunner {
     fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        let value = self.to_possible_value().expect("no variant is skipped");
+        value.get_name().to_owned()
     }
 
     async fn run(self, options: &Options) -> TestResult<RunCost> {
@@ -93,7 +99,8 @@ impl TaskRunner {
             Self::Hyperqueue => hyperqueue::run(&work, &options.python).await,
             Self::Nomad => Box::pin(nomad::run(&work)).await,
             Self::Tasks => Box::pin(stoa::tasks(&work)).await,
-            Self::Array => Box::pin(stoa::array(&work)).await,
+            Self::TenantTasks => Box::pin(stoa::tenant_tasks(&work)).await,
+            Self::TenantArray => Box::pin(stoa::tenant_array(&work, options.servers)).await,
             Self::Library => Box::pin(stoa::library(&work)).await,
             Self::Mesos => Box::pin(stoa::mesos(&work)).await,
         }?;

@@ -1,4 +1,7 @@
-//! Runs the commands on one server and one agent, which has a CPU for each slot.
+//! Runs the commands on a cluster with one agent, which has a CPU for each slot.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 
 use ::mesos::wire::MesosWireFormat;
 use harness::mesos::scheduler::{self, TestScheduler};
@@ -14,17 +17,34 @@ const FRAMEWORK: &str = "bench";
 
 const SERVER: &str = "s1";
 
+const AS_TENANT: [&str; 2] = ["--as=ann", "--namespace=lab"];
+
 pub(super) async fn tasks(work: &Work) -> TestResult<RunCost> {
-    let cluster = start(work).await?;
+    let cluster = start(work, 1).await?;
     objects::create_tenant(&cluster.client(SERVER).await?, FRAMEWORK, 1.0).await?;
-    let cost = apply(&cluster, work).await?;
+    let cost = apply(&cluster, work, FRAMEWORK, &[]).await?;
     cluster.finish();
     Ok(cost)
 }
 
-pub(super) async fn array(work: &Work) -> TestResult<RunCost> {
-    let cluster = start(work).await?;
+pub(super) async fn tenant_tasks(work: &Work) -> TestResult<RunCost> {
+    let cluster = start(work, 1).await?;
+    create_tenant(
+        &cluster,
+        work,
+        &[&format!("--quota=pods={}", work.tasks + 1)],
+    )
+    .await?;
+    let cost = apply(&cluster, work, "default", &AS_TENANT).await?;
+    cluster.finish();
+    Ok(cost)
+}
+
+pub(super) async fn tenant_array(work: &Work, servers: usize) -> TestResult<RunCost> {
+    let cluster = start(work, servers).await?;
+    create_tenant(&cluster, work, &[]).await?;
     let mut run = stoa(&cluster)?;
+    run.args(AS_TENANT);
     run.args([
         "run",
         "--cpus=1",
@@ -52,14 +72,14 @@ impl FrameworkScheduler for FirstFit {
 }
 
 pub(super) async fn library(work: &Work) -> TestResult<RunCost> {
-    let cluster = start(work).await?;
+    let cluster = start(work, 1).await?;
     let client = cluster.client(SERVER).await?;
     objects::create_pool(&client, FRAMEWORK, 1.0).await?;
     objects::create(&client, &objects::external_framework(FRAMEWORK, FRAMEWORK)).await?;
     let driver = Driver::new(client, FRAMEWORK);
     let mut scheduler = FirstFit;
     let cost = tokio::select! {
-        cost = apply(&cluster, work) => cost?,
+        cost = apply(&cluster, work, FRAMEWORK, &[]) => cost?,
         ended = driver.run(&mut scheduler) => {
             return Err(TestError::new(format!("the scheduler has ended: {ended:?}")));
         }
@@ -69,7 +89,7 @@ pub(super) async fn library(work: &Work) -> TestResult<RunCost> {
 }
 
 pub(super) async fn mesos(work: &Work) -> TestResult<RunCost> {
-    let cluster = start(work).await?;
+    let cluster = start(work, 1).await?;
     let address = cluster.mesos_address(SERVER)?;
     let cost = work.measure(run_framework(&address, work)).await?;
     cluster.finish();
@@ -77,12 +97,27 @@ pub(super) async fn mesos(work: &Work) -> TestResult<RunCost> {
 }
 
 /// Returns a cluster whose agent has run a task.
-async fn start(work: &Work) -> TestResult<TestCluster> {
+async fn start(work: &Work, servers: usize) -> TestResult<TestCluster> {
     let resources = format!("cpus={};mem=8Gi", work.slots);
-    let config = ClusterConfig::new(1, 1).with_mesos().resources(&resources);
+    let config = ClusterConfig::new(servers, 1)
+        .with_mesos()
+        .resources(&resources);
     let cluster = TestCluster::start(config).await?;
     cluster.stoa(&["run", "--", "true"]).await?.ok()?;
     Ok(cluster)
+}
+
+/// Creates a tenant that has run a task, and may write to the run's directory.
+async fn create_tenant(cluster: &TestCluster, work: &Work, flags: &[&str]) -> TestResult<()> {
+    let create = ["create", "tenant", "lab", "--user=ann", "--uid=20417"];
+    cluster.stoa(&[&create, flags].concat()).await?.ok()?;
+    let run = [&AS_TENANT[..], &["run", "--", "true"]].concat();
+    cluster.stoa(&run).await?.ok()?;
+    fs::set_permissions(work.directory(), Permissions::from_mode(0o777))?;
+    Ok(fs::set_permissions(
+        work.journal(),
+        Permissions::from_mode(0o666),
+    )?)
 }
 
 fn stoa(cluster: &TestCluster) -> TestResult<Command> {
@@ -92,10 +127,15 @@ fn stoa(cluster: &TestCluster) -> TestResult<Command> {
     Ok(command)
 }
 
-async fn apply(cluster: &TestCluster, work: &Work) -> TestResult<RunCost> {
+async fn apply(
+    cluster: &TestCluster,
+    work: &Work,
+    framework: &str,
+    flags: &[&str],
+) -> TestResult<RunCost> {
     let task = |index: u32| {
         let spec = json!({
-            "framework": FRAMEWORK,
+            "framework": framework,
             "command": ["/bin/sh", "-c", work.script(&index.to_string())],
             "resources": {"cpus": "1", "mem": format!("{MEMORY_MIB}Mi")},
         });
@@ -104,6 +144,7 @@ async fn apply(cluster: &TestCluster, work: &Work) -> TestResult<RunCost> {
     };
     let documents: Vec<String> = (0..work.tasks).map(|n| task(n).to_string()).collect();
     let mut apply = stoa(cluster)?;
+    apply.args(flags);
     apply.args(["apply", "--wait", "--timeout=1h", "-f"]);
     apply.arg(work.write("tasks.yaml", &documents.join("\n---\n"))?);
     work.measure(work.run_to_end(&mut apply)).await

@@ -47,7 +47,7 @@ impl Work {
         self.directory.path()
     }
 
-    fn journal(&self) -> PathBuf {
+    pub(super) fn journal(&self) -> PathBuf {
         self.directory().join("journal")
     }
 
