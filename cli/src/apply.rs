@@ -31,6 +31,7 @@ use crate::output;
 use crate::source::{FieldValidationArg, ManifestObject};
 use crate::target::TargetObject;
 
+pub(crate) use server::JSON_PATCH;
 pub(crate) use single::MERGE_PATCH;
 
 /// Number of objects that are applied together. That many tasks of a few kilobytes fit in one

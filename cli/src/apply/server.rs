@@ -13,7 +13,7 @@ use crate::header::object_meta;
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 /// Media type of a JSON patch.
-const JSON_PATCH: &str = "application/json-patch+json";
+pub(crate) const JSON_PATCH: &str = "application/json-patch+json";
 
 /// Maximum attempts to migrate field ownership when other clients write the object concurrently.
 const ATTEMPTS_MAX: usize = 5;

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use self::plan::CancelTarget;
 use super::work;
-use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
@@ -27,7 +26,7 @@ const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
-/// The status of a busy array changes many times a second, and each change is a conflict.
+/// Each conflict is another's write, such as one of many `stoa cancel NAME_7` that run at once.
 const CONFLICTS_MAX: usize = 100;
 
 /// Flags of `cancel`.
@@ -78,16 +77,27 @@ async fn request(cluster: &ClusterConnection, name: &str) -> CliResult<Option<Ca
             output::note(&format!("{target} has already ended"));
             return Ok(None);
         }
-        let patch = CliRequest::patch(&write_path, MERGE_PATCH, &target.patch(&object)?);
-        match cluster.send(patch).await {
+        let (media, patch) = target.patch(&object)?;
+        let error = match cluster
+            .send(CliRequest::patch(&write_path, media, &patch))
+            .await
+        {
             Ok(response) => {
                 output::warn(&response.warnings);
                 return Ok(Some(target));
             }
-            Err(error) if error.code() == Some(409) && conflicts < CONFLICTS_MAX => conflicts += 1,
+            Err(error) if matches!(error.code(), Some(409 | 422)) => error,
             Err(error) => return Err(cluster.to_cli_error(error)),
+        };
+
+        // A failed test of a JSON Patch has the same code as an invalid object.
+        let latest = cluster.fetch(CliRequest::get(&path)).await?;
+        let has_changed = latest["metadata"]["annotations"] != object["metadata"]["annotations"];
+        if !(error.code() == Some(409) || has_changed) || conflicts == CONFLICTS_MAX {
+            return Err(cluster.to_cli_error(error));
         }
-        object = cluster.fetch(CliRequest::get(&path)).await?;
+        conflicts += 1;
+        object = latest;
     }
 }
 

@@ -14,9 +14,9 @@ use manifests::kinds::{API_VERSION, Task};
 use manifests::workload::IndexSet;
 
 pub(super) use self::run_set::{RowPlace, RunOrigin, RunSet, StoredRun};
-use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::exit::{CliError, CliResult};
+use crate::{ambient, output};
 
 /// A million rows have a thousand chunks. This many requests at a time hide the round trips.
 const CHUNK_REQUESTS_MAX: usize = 6;
@@ -80,7 +80,7 @@ impl<'a> RowFilter<'a> {
         if let Some(indexes) = self.indexes {
             numbers.retain(|number| {
                 let span = IndexSet::parse(Some(head.spec.chunks[*number].as_str()), i32::MAX);
-                span.count_shared(indexes) > 0
+                !span.intersection(indexes).is_empty()
             });
         }
         numbers
@@ -104,13 +104,25 @@ pub(super) async fn read_runs(
         (number, chunk)
     });
     let mut chunks = Box::pin(requests.buffered(CHUNK_REQUESTS_MAX));
+    let mut has_deleted_chunks = false;
     while let Some((number, chunk)) = chunks.next().await {
+        // A user may delete a chunk, or the head of an array that then goes on with a new one.
+        if chunk.as_ref().is_err_and(ApiRequestError::is_not_found) {
+            has_deleted_chunks = true;
+            continue;
+        }
         let chunk = chunk.map_err(|error| {
             let name = head.chunk_name(number);
             CliError::new(format!("cannot read the rows of runhistory/{name}"))
                 .with_cause(cluster.to_cli_error(error).text())
         })?;
         runs.add_table(&chunk.spec.runs, RowPlace::Chunk(number), filter.indexes);
+    }
+    if has_deleted_chunks {
+        let name = head.name_any();
+        output::warn(&[format!(
+            "some rows of runhistory/{name} have been deleted, so their runs are missing"
+        )]);
     }
 
     runs.add_table(&head.spec.runs, RowPlace::Head, filter.indexes);

@@ -27,7 +27,7 @@ pub(crate) fn stalled_pilots(pilots: &[Task]) -> Vec<(usize, &Task)> {
     groups.into_values().collect()
 }
 
-/// Names the indexes that have failed for good, given the text in the Job's status.
+/// Names the indexes that have failed permanently, given the text in the Job's status.
 pub(crate) fn failed_indexes(text: &str) -> Option<Finding> {
     if text.is_empty() {
         return None;
@@ -51,7 +51,7 @@ pub(crate) fn chunk_with_example(head: &RunHistory, failed: &IndexSet) -> Option
 }
 
 /// Returns the newest row of each reason other than a plain success, with the object that has it. The runs
-/// of indexes that have failed for good come first. `histories` are in the order of their age.
+/// of indexes that have failed permanently come first. `histories` are in the order of their age.
 pub(crate) fn example_rows<'a>(
     histories: &'a [RunHistory],
     failed: &IndexSet,

@@ -9,6 +9,7 @@ use manifests::kinds::{PodGang, TaskGroup};
 use manifests::workload::{IndexSet, JobCancellation};
 use serde_json::{Value, json};
 
+use crate::apply::{JSON_PATCH, MERGE_PATCH};
 use crate::cluster::decode;
 use crate::exit::{CliError, CliResult};
 use crate::final_state::{FinalResult, StatusFinality, finality};
@@ -22,8 +23,8 @@ pub(super) struct CancelTarget {
 }
 
 impl CancelTarget {
-    /// Returns the merge patch that stops the target.
-    pub(super) fn patch(&self, object: &Value) -> CliResult<Value> {
+    /// Returns the patch that stops the target, after its media type.
+    pub(super) fn patch(&self, object: &Value) -> CliResult<(&'static str, Value)> {
         let mut patch = match (self.work.kind, &self.indexes) {
             (WorkKind::Task, _) => json!({"spec": {"killed": true}}),
             (WorkKind::TaskGroup, _) => group_patch(decode(object)?),
@@ -33,11 +34,11 @@ impl CancelTarget {
             (WorkKind::Job, Some(indexes)) => {
                 let job: Job = decode(object)?;
                 self.require_independent_indexes(&job)?;
-                index_patch(&job, indexes)
+                return Ok((JSON_PATCH, index_patch(&job, indexes)));
             }
         };
         patch["metadata"]["uid"] = json!(ObjectIdentity::of(object).uid);
-        Ok(patch)
+        Ok((MERGE_PATCH, patch))
     }
 
     /// The server refuses this too, but names an annotation and a field that the user never wrote.
@@ -88,16 +89,27 @@ fn group_patch(mut group: TaskGroup) -> Value {
     })
 }
 
-/// The version keeps the patch from undoing a concurrent cancellation of other indexes.
+/// The patch must not undo a concurrent cancellation of other indexes. It tests only the annotation,
+/// because the version of a busy array changes several times a second.
 fn index_patch(job: &Job, indexes: &IndexSet) -> Value {
     let value = match JobCancellation::of(&job.metadata) {
         JobCancellation::All => JobCancellation::ALL.to_owned(),
         JobCancellation::Indexes(earlier) => earlier.union(indexes).to_string(),
     };
-    json!({"metadata": {
-        "resourceVersion": job.metadata.resource_version,
-        "annotations": {JobCancellation::ANNOTATION: value},
-    }})
+
+    let mut path = "/metadata/annotations".to_owned();
+    let mut new = json!({JobCancellation::ANNOTATION: value});
+    if job.metadata.annotations.is_some() {
+        path = format!("{path}/{}", JobCancellation::ANNOTATION.replace('/', "~1"));
+        new = json!(value);
+    }
+    // As in Kubernetes, a test for null passes if the path is missing.
+    let old = job.annotations().get(JobCancellation::ANNOTATION);
+    json!([
+        {"op": "test", "path": path, "value": old},
+        {"op": "add", "path": path, "value": new},
+        {"op": "replace", "path": "/metadata/uid", "value": job.metadata.uid},
+    ])
 }
 
 fn have_succeeded(job: &Job, indexes: &IndexSet) -> Option<bool> {
@@ -130,6 +142,24 @@ impl fmt::Display for CancelTarget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cancelling_an_index_depends_only_on_the_earlier_cancellations() {
+        let key = "/metadata/annotations/stoa.dev~1cancel";
+        for (annotations, expected) in [
+            (
+                json!(null),
+                json!(["/metadata/annotations", null, {"stoa.dev/cancel": "7"}]),
+            ),
+            (json!({"a": "b"}), json!([key, null, "7"])),
+            (json!({"stoa.dev/cancel": "3"}), json!([key, "3", "3,7"])),
+        ] {
+            let job = serde_json::from_value(json!({"metadata": {"annotations": annotations}}));
+            let patch = index_patch(&job.unwrap(), &IndexSet::parse(Some("7"), i32::MAX));
+            let found = json!([patch[0]["path"], patch[0]["value"], patch[1]["value"]]);
+            assert_eq!(found, expected);
+        }
+    }
 
     #[test]
     fn an_index_that_cannot_stop_alone_is_refused_with_the_remedy() {

@@ -47,8 +47,11 @@ pub(super) async fn print(
     };
     let deadline = task.deadline();
     let mut has_ended = array.had_ended;
+    let mut read_chunks = 0;
     loop {
-        let (set, _) = Box::pin(array.started_in_pilots(cluster, first_chunk)).await?;
+        let first_unread = move |chunks| first_chunk(chunks).max(read_chunks);
+        let (set, chunks) = Box::pin(array.started_in_pilots(cluster, first_unread)).await?;
+        read_chunks = chunks;
         if !set.runs().is_empty() {
             return Box::pin(print_set(cluster, args, &array.job.name, &set, is_one_run)).await;
         }

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use manifests::dependency::WorkKind;
 use manifests::derived::is_run_record;
 use manifests::kinds::Task;
+use manifests::workload::is_array;
 
 use super::job_runs::{JobRuns, StartedRuns};
 use super::{Args, displaced};
@@ -12,7 +16,7 @@ use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::command::history::RunOrigin;
 use crate::command::pod_choice::TaskArg;
 use crate::command::task_paths::{self, TaskPaths};
-use crate::command::work::index_of;
+use crate::command::work::{self, index_of};
 use crate::exit::CliResult;
 use crate::final_state::task_result;
 use crate::output;
@@ -153,6 +157,7 @@ pub(super) async fn selected(
 ) -> CliResult<Vec<ContainerLog>> {
     let selector = args.selector.as_deref().unwrap_or_default();
     refuse_empty_selector("-l", Some(selector))?;
+    Box::pin(warn_of_arrays(cluster, selector)).await;
     let paths =
         TaskPaths::collections(cluster).with(&with_query("", &[("labelSelector", selector)]));
     let pods = task_paths::read(cluster, &paths.pod).await?;
@@ -171,6 +176,22 @@ pub(super) async fn selected(
     // A Pod replaces its Task, which does not know the default container.
     let owners: BTreeMap<_, _> = tasks.chain(pods).map(|it| (it.name.clone(), it)).collect();
     Ok(owners.values().flat_map(|owner| owner.logs(args)).collect())
+}
+
+/// A selector finds the logs of an ordinary Job. Of an array it finds only the pilots that exist now.
+async fn warn_of_arrays(cluster: &ClusterConnection, selector: &str) {
+    let jobs = work::collection_path(cluster, WorkKind::Job);
+    let path = with_query(&jobs, &[("labelSelector", selector)]);
+    let namespace = cluster.namespace_flag(&cluster.namespace);
+    let warn = |job: Job| {
+        if is_array(&job) {
+            let name = job.name_any();
+            output::warn(&[format!(
+                "job/{name} is an array, which has no Pods; `stoa logs {name}{namespace}` prints its runs"
+            )]);
+        }
+    };
+    let _may_be_forbidden = why::for_each(cluster.client(), &path, warn).await;
 }
 
 impl LogOwner {

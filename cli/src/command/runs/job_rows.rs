@@ -16,6 +16,9 @@ use super::rows::{RunRow, seconds};
 use crate::command::history::RunSet;
 use crate::command::work::{failed_indexes, succeeded_indexes};
 
+/// The reason in the row of indexes whose Tasks or rows were deleted.
+const RUN_DELETED: &str = "TaskDeleted";
+
 /// Returns rows for those of these failed indexes that have no run: they were cancelled before they
 /// started, or their runs were deleted.
 pub(super) fn unlisted_failures(job: &Job, unlisted: &IndexSet) -> Vec<RunRow> {
@@ -26,11 +29,7 @@ pub(super) fn unlisted_failures(job: &Job, unlisted: &IndexSet) -> Vec<RunRow> {
             TaskState::Killed,
             JobCancellation::REASON,
         ),
-        (
-            unlisted.without(&cancelled),
-            TaskState::Failed,
-            "TaskDeleted",
-        ),
+        (unlisted.without(&cancelled), TaskState::Failed, RUN_DELETED),
     ];
     let groups = groups.into_iter().filter(|group| !group.0.is_empty());
     let rows = groups.map(|(indexes, state, reason)| RunRow {
@@ -40,6 +39,29 @@ pub(super) fn unlisted_failures(job: &Job, unlisted: &IndexSet) -> Vec<RunRow> {
         ..RunRow::default()
     });
     rows.collect()
+}
+
+/// Returns a row for the indexes of an array that have succeeded, and whose runs were deleted.
+pub(super) fn unlisted_successes(
+    job: &Job,
+    indexes: Option<&IndexSet>,
+    runs: &RunSet,
+) -> Option<RunRow> {
+    if !is_array(job) {
+        return None;
+    }
+    let mut succeeded = succeeded_indexes(job);
+    if let Some(indexes) = indexes {
+        succeeded = indexes.intersection(&succeeded);
+    }
+    let with_row = IndexSet::default().with(runs.runs().iter().filter_map(|run| run.index));
+    let unlisted = succeeded.without(&with_row);
+    (!unlisted.is_empty()).then(|| RunRow {
+        name: format!("{}_{unlisted}", job.name_any()),
+        state: TaskState::Finished,
+        reason: Some(RUN_DELETED.to_owned()),
+        ..RunRow::default()
+    })
 }
 
 /// Returns how many completions neither run nor have ended, by the Job's status.
@@ -177,6 +199,22 @@ mod tests {
             json!([row.state, row.reason]),
             json!(["Failed", "DeadlineExceeded"])
         );
+    }
+
+    #[test]
+    fn the_successes_of_a_deleted_history_have_a_row() {
+        let job = json!({
+            "metadata": {"name": "j"},
+            "spec": {"managedBy": "stoa.dev/array", "template": {}},
+            "status": {"completedIndexes": "0-4"},
+        });
+        let job = serde_json::from_value(job).unwrap();
+        let name = |indexes| {
+            let indexes = IndexSet::parse(Some(indexes), i32::MAX);
+            unlisted_successes(&job, Some(&indexes), &RunSet::default()).map(|row| row.name)
+        };
+        assert_eq!(name("2-9").as_deref(), Some("j_2-4"));
+        assert_eq!(name("5"), None);
     }
 
     #[test]

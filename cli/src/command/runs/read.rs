@@ -188,6 +188,7 @@ fn add_job(
     let with_row = runs.runs().iter().filter_map(|run| run.index);
     let with_row = IndexSet::default().with(with_row.filter(|index| failed.contains(*index)));
     let mut last_rows = job_rows::unlisted_failures(job, &failed.without(&with_row));
+    last_rows.extend(job_rows::unlisted_successes(job, scope.indexes, &runs));
 
     let open = job_rows::open_indexes(job, scope.indexes);
     let left = if is_array(job) {

@@ -7,6 +7,7 @@ use manifests::kinds::Task;
 use manifests::kinds::run_history::RunHistory;
 use manifests::kinds::run_table::RunRow;
 use manifests::lifecycle::TaskState;
+use manifests::resources::{self, GPUS};
 use manifests::wire::IndexLogHeader;
 use manifests::workload::IndexSet;
 
@@ -64,6 +65,17 @@ impl Diagnosis<'_> {
         };
         let explained = join_all(examples.iter().take(CAUSES_MAX).map(explain)).await;
         findings.extend(explained.into_iter().flatten());
+
+        if requests_gpus(job) {
+            let rows = histories
+                .iter()
+                .flat_map(|history| history.spec.runs.iter());
+            let failures = rows.filter(|row| row.result.state == TaskState::Failed);
+            let agents = failures
+                .filter_map(|row| row.source?.agent.clone())
+                .collect();
+            findings.extend(Box::pin(self.failing_gpus(agents)).await);
+        }
         findings
     }
 
@@ -103,6 +115,18 @@ impl Diagnosis<'_> {
         let framed = self.agent_text(&path).await?;
         Some(log::excerpt(&output_of(&framed)))
     }
+}
+
+fn requests_gpus(job: &WorkloadView) -> bool {
+    let containers = job
+        .spec
+        .template
+        .spec
+        .iter()
+        .flat_map(|pod| &pod.containers);
+    containers
+        .filter_map(|container| container.resources.as_ref()?.limits.as_ref())
+        .any(|limits| limits.keys().any(|name| resources::canonical(name) == GPUS))
 }
 
 /// Returns the output in a framed log, up to the first frame that is cut or is no text.

@@ -77,7 +77,7 @@ impl Diagnosis<'_> {
     }
 
     /// Names the cards of these agents on which runs keep failing.
-    async fn failing_gpus(self, agents: BTreeSet<String>) -> Vec<Finding> {
+    pub(super) async fn failing_gpus(self, agents: BTreeSet<String>) -> Vec<Finding> {
         if agents.is_empty() {
             return Vec::new();
         }
