@@ -4,10 +4,10 @@
 //! about the histories for which runs are kept. Without an answer, nothing is removed.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use client::error_chain;
 use http::Request;
@@ -17,12 +17,14 @@ use runtime::RunId;
 use runtime::disk_space::{DiskThreshold, shortage};
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::disk_space::measure;
+use runtime::edge::files::journal::output_path;
 use runtime::edge::files::kept_runs::{self, KeptHistory};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::kubelet_dirs::pod_log_records;
 use super::sync::inventory::RunListQuery;
 use crate::task::Event;
 
@@ -37,6 +39,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while the disk is short. The runs of a deleted history should go within the grace period
 /// of a shortage, before any result is taken.
 const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long log collectors have for a pilot's last output. It is the time that they have for a deleted Pod's.
+const EXPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The most runs that are removed between two requests.
 const REMOVALS_MAX: usize = 2_000;
@@ -72,6 +77,10 @@ impl RunKeeper {
         loop {
             sleep(REQUEST_INTERVAL).await;
             let asked = self.ask(&client, &agent, &mut backlog).await;
+            if asked.is_err() {
+                // The histories of that request must not wait for the next check.
+                backlog.checked_at = None;
+            }
             match asked.and(self.remove_deleted(&mut backlog).await) {
                 Ok(()) => _ = log_throttle.clear(Instant::now()),
                 Err(error) => {
@@ -138,11 +147,22 @@ impl RunKeeper {
         let query = RunListQuery::DeletedRuns(backlog.asked_until.take(), reply);
         // If the send fails, the reply channel closes too.
         let _stopping = self.run_queries.send(query).await;
-        let runs = runs.await.map_err(io::Error::other)?;
+        let mut runs = runs.await.map_err(io::Error::other)?;
         if runs.len() == KeptRunsRequest::ITEMS_MAX {
             backlog.asked_until = runs.last().map(|(id, _)| id.clone());
         }
+        runs.retain(|(id, task)| task.pilot_head.is_none() || !self.is_being_exported(id));
         Ok(runs)
+    }
+
+    /// A pilot is deleted as soon as it has ended, and the exported copy of its output goes when it moves.
+    fn is_being_exported(&self, id: &RunId) -> bool {
+        if !pod_log_records(&self.data_dir).exists() {
+            return false;
+        }
+        let output = fs::metadata(output_path(&self.data_dir.run(id)));
+        let written = output.and_then(|file| file.modified());
+        written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < EXPORT_DELAY))
     }
 
     /// Returns the next histories to ask about, and starts a check of all if that is due.

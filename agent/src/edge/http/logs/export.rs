@@ -1,5 +1,7 @@
 //! Copies the logs of Pods to `/var/log/pods` in the format of the CRI, with the kubelet's names, for log
 //! collectors. A record of each container's position lets the copy continue after a restart of the agent.
+//!
+//! A pilot is copied as a Pod whose container starts once.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -14,7 +16,9 @@ use jiff::Timestamp;
 use manifests::codec;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::journal::output_path;
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use runtime::edge::files::run::RunDir;
 use runtime::edge::files::segments::{LogPosition, LogSegments};
 use runtime::edge::process::follow::spec_or_default;
 use serde::{Deserialize, Serialize};
@@ -22,6 +26,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::merge::LogMerger;
+use super::pending::StreamReader;
+use super::pilot_log::PilotLog;
 use super::{CHUNK_BYTES, LogReadOptions};
 use crate::edge::kubelet_dirs::{
     CONTAINER_LOGS_DIR, POD_LOGS_DIR, enable_pod_logs, pod_log_records,
@@ -45,7 +51,7 @@ struct PodLogExporter {
     data_dir: Arc<AgentDataDir>,
     pods_dir: PathBuf,
     links_dir: PathBuf,
-    /// It is `None` for a run that is no Pod.
+    /// It is `None` for a run that is no Pod and no pilot.
     runs: BTreeMap<RunId, Option<ExportedPod>>,
 }
 
@@ -139,17 +145,18 @@ impl PodLogExporter {
     /// Returns `None` if the run has no spec yet.
     fn read_pod(&self, id: &RunId) -> Option<Option<ExportedPod>> {
         let spec = self.data_dir.run(id).spec().ok()??;
-        Some(
-            spec.container_spec
-                .and_then(|it| it.pod)
-                .map(|pod| ExportedPod {
-                    namespace: spec.namespace,
-                    name: spec.name,
-                    uid: pod.uid,
-                    containers: BTreeMap::new(),
-                    is_complete: false,
-                }),
-        )
+        let uid = if spec.is_pilot() {
+            Some(id.uid().to_owned())
+        } else {
+            spec.container_spec.and_then(|run| Some(run.pod?.uid))
+        };
+        Some(uid.map(|uid| ExportedPod {
+            namespace: spec.namespace,
+            name: spec.name,
+            uid,
+            containers: BTreeMap::new(),
+            is_complete: false,
+        }))
     }
 
     fn export_pod(&self, id: &RunId, pod: &mut ExportedPod) -> io::Result<()> {
@@ -161,7 +168,8 @@ impl PodLogExporter {
         let spec = spec_or_default(&run)?;
         for container in spec.container_spec.iter().flat_map(|run| &run.containers) {
             let container = container.spec.name.as_str();
-            if !LogInstances::new(run.path(), container).exists() {
+            let is_pilot = output_path(&run).exists();
+            if !is_pilot && !LogInstances::new(run.path(), container).exists() {
                 continue;
             }
             let record = records.join(container).with_extension(RECORD_EXTENSION);
@@ -179,7 +187,11 @@ impl PodLogExporter {
             if before.positions.is_none() {
                 fs::create_dir_all(&records)?;
             }
-            let after = self.export_container((id, pod), container, before)?;
+            let after = if is_pilot {
+                self.export_pilot(&run, pod, container, before)?
+            } else {
+                self.export_container((id, pod), container, before)?
+            };
             pod.containers.insert(container.to_owned(), after);
             if after != before {
                 has_more = true;
@@ -188,6 +200,36 @@ impl PodLogExporter {
         }
         pod.is_complete = has_ended && !has_more;
         Ok(())
+    }
+
+    /// Copies the next batch of the output of a pilot's indexes.
+    fn export_pilot(
+        &self,
+        run: &RunDir,
+        pod: &ExportedPod,
+        container: &str,
+        mut progress: ExportProgress,
+    ) -> io::Result<ExportProgress> {
+        if progress.instance > 0 {
+            return Ok(progress);
+        }
+        let path = self.log_path(pod, container, 0);
+        if progress.positions.is_none() {
+            self.start_instance(pod, container, 0, &path)?;
+        }
+
+        let has_ended = run.is_finished()?;
+        let mut log = PilotLog::resume(run, has_ended, progress.positions.unwrap_or_default())?;
+        let batch = read_batch(&mut log.merger, &mut progress, has_ended)?;
+        if !batch.is_empty() {
+            append(&path, &batch)?;
+        }
+        Ok(progress)
+    }
+
+    fn log_path(&self, pod: &ExportedPod, container: &str, instance: u32) -> PathBuf {
+        let dir = self.pods_dir.join(pod.dir_name()).join(container);
+        dir.join(format!("{instance}.log"))
     }
 
     /// Copies the next batch of the oldest instance that is not copied to its end.
@@ -215,11 +257,7 @@ impl PodLogExporter {
                 ..ExportProgress::default()
             }
         };
-        let path = self
-            .pods_dir
-            .join(pod.dir_name())
-            .join(container)
-            .join(format!("{}.log", instance.number));
+        let path = self.log_path(pod, container, instance.number);
         if progress.positions.is_none() {
             self.start_instance(pod, container, instance.number, &path)?;
         }
@@ -299,7 +337,7 @@ impl PodLogExporter {
 
 /// Returns the next lines, and moves `progress` past them. `has_ended` is that of the instance.
 fn read_batch(
-    merger: &mut LogMerger,
+    merger: &mut LogMerger<impl StreamReader>,
     progress: &mut ExportProgress,
     has_ended: bool,
 ) -> io::Result<Vec<u8>> {

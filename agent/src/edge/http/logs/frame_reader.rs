@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use runtime::edge::files::journal::{OutputFrame, PilotOutput};
+use runtime::edge::files::segments::LogPosition;
 use runtime::edge::files::time_index::LogTimeEntry;
 
 use super::LogReadOptions;
@@ -84,7 +85,7 @@ impl FrameReader {
         Self::at(part, stream, begin)
     }
 
-    fn at(part: OutputPart, stream: usize, begin: u64) -> Self {
+    pub(super) fn at(part: OutputPart, stream: usize, begin: u64) -> Self {
         Self {
             offset: PilotOutput::read_start(part.range.start, begin),
             part,
@@ -142,6 +143,11 @@ impl StreamReader for FrameReader {
             self.offset = block.next;
         }
         Ok(())
+    }
+
+    fn position(&self) -> LogPosition {
+        let unread = (0, self.offset.max(self.begin));
+        self.pending.position().unwrap_or(unread)
     }
 
     fn duplicate(&self) -> Self {

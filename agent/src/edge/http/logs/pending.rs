@@ -15,6 +15,9 @@ pub(super) trait StreamReader {
     /// Adds the next output to [`Self::pending`], which is empty. Adds none if there is none yet.
     fn read_more(&mut self) -> io::Result<()>;
 
+    /// Returns the position of the next byte that is taken.
+    fn position(&self) -> LogPosition;
+
     /// Returns another reader at the position of this one, which has not read anything yet.
     fn duplicate(&self) -> Self;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use runtime::edge::files::journal::{JournaledRun, PilotOutput};
 use runtime::edge::files::run::RunDir;
+use runtime::edge::files::segments::LogPosition;
 
 use super::LogReadOptions;
 use super::frame_reader::{FrameReader, OutputPart};
@@ -25,14 +26,21 @@ impl PilotLog {
         has_exited: bool,
         options: LogReadOptions,
     ) -> io::Result<Self> {
-        let file = Arc::new(PilotOutput::new(dir));
-        let part = OutputPart {
-            range: 0..file.length()?,
-            file,
-            is_final: has_exited,
-            ordinal: None,
-        };
-        Self::open(&part, options)
+        Self::open(&all_output(dir, has_exited)?, options)
+    }
+
+    /// Like [`Self::of_all_runs`], but from these positions in stdout and stderr.
+    pub(super) fn resume(
+        dir: &RunDir,
+        has_exited: bool,
+        positions: [LogPosition; 2],
+    ) -> io::Result<Self> {
+        let part = all_output(dir, has_exited)?;
+        let mut readers =
+            [0, 1].map(|stream| FrameReader::at(part.clone(), stream, positions[stream].1));
+        readers[0].reports_gaps = true;
+        let merger = LogMerger::new(readers.into(), None, LogReadOptions::default())?;
+        Ok(Self { merger })
     }
 
     /// `has_exited` is whether the pilot had exited before this call.
@@ -77,4 +85,14 @@ impl PilotLog {
         }
         Ok(())
     }
+}
+
+fn all_output(dir: &RunDir, has_exited: bool) -> io::Result<OutputPart> {
+    let file = Arc::new(PilotOutput::new(dir));
+    Ok(OutputPart {
+        range: 0..file.length()?,
+        file,
+        is_final: has_exited,
+        ordinal: None,
+    })
 }

@@ -77,13 +77,6 @@ impl SegmentReader {
         }
     }
 
-    /// Returns the position of the next byte that is taken.
-    pub(super) fn position(&self) -> LogPosition {
-        self.pending
-            .position()
-            .unwrap_or((self.number, self.offset))
-    }
-
     fn read_spans(&mut self) -> io::Result<()> {
         let chunk = self.read()?;
         if chunk.is_empty() {
@@ -217,6 +210,12 @@ impl StreamReader for SegmentReader {
 
     fn read_more(&mut self) -> io::Result<()> {
         self.read_spans()
+    }
+
+    fn position(&self) -> LogPosition {
+        self.pending
+            .position()
+            .unwrap_or((self.number, self.offset))
     }
 
     fn duplicate(&self) -> Self {

@@ -1,6 +1,8 @@
 //! Tests of the copy in temporary directories.
 
-use runtime::RunSpec;
+use runtime::edge::files::journal::JournalWriter;
+use runtime::pilot::IndexRunId;
+use runtime::{ExitCause, RunExit, RunSpec};
 
 use super::*;
 
@@ -85,4 +87,50 @@ fn a_full_file_is_rotated_and_the_oldest_removed() {
     assert_eq!(fs::read(&path).unwrap(), b"new\n");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), FILES_MAX);
     assert!(!dir.path().join("0.log.2001").exists());
+}
+
+#[test]
+fn each_line_of_a_pilot_is_copied_once_across_restarts() {
+    let root = tempfile::tempdir().unwrap();
+    let data_dir = Arc::new(AgentDataDir::open(&root.path().join("agent")).unwrap());
+    let containers =
+        serde_json::json!({"members": [{"role": "main", "container": {"name": "app"}}]});
+    let mut spec = RunSpec {
+        namespace: "lab".to_owned(),
+        name: "scan-x".to_owned(),
+        container_spec: serde_json::from_value(containers).unwrap(),
+        ..RunSpec::default()
+    };
+    spec.container_spec.as_mut().unwrap().is_pilot = true;
+    let run = data_dir.run(&RunId::new("u", 0).unwrap());
+    run.create(&spec).unwrap();
+    fs::create_dir(pod_log_records(&data_dir)).unwrap();
+    let export = || {
+        let mut exporter = PodLogExporter {
+            data_dir: Arc::clone(&data_dir),
+            pods_dir: root.path().join("pods"),
+            links_dir: root.path().join("links"),
+            runs: BTreeMap::new(),
+        };
+        exporter.export_all().unwrap();
+    };
+
+    let mut journal = JournalWriter::create(&run, spec.log_rotation).unwrap();
+    journal
+        .begin(IndexRunId { index: 1, run: 0 }, 1, 0)
+        .unwrap();
+    for (stream, text) in [(0, "one\n"), (1, "two\n"), (0, "last")] {
+        export();
+        journal.append_output(stream, text.as_bytes(), 1_000_000);
+    }
+    run.write_exit(&RunExit::new(ExitCause::SupervisorLost, Some(1), 2))
+        .unwrap();
+    (0..2).for_each(|_| export());
+
+    let text = fs::read_to_string(root.path().join("pods/lab_scan-x_u/app/0.log")).unwrap();
+    let lines = Vec::from_iter(text.lines().map(|line| line.split_once("Z ").unwrap().1));
+    assert_eq!(
+        lines,
+        ["stdout F one", "stderr F two", "stdout P last", "stdout F "]
+    );
 }
