@@ -409,9 +409,14 @@ fn final_status(
     let local_reason = killed.filter(|stop| !(is_killing && stop.is_failure()));
     let stop_reason = local_reason.or(stored_reason);
     let status = end.terminal_status(stop_reason, stored.tolerated);
-    if status.state == TaskState::Finished && notes.journal_fault.is_some() {
+    if notes.journal_fault.is_some() {
+        let is_finished = status.state == TaskState::Finished;
         return TerminalStatus {
-            state: TaskState::Failed,
+            state: if is_finished {
+                TaskState::Failed
+            } else {
+                status.state
+            },
             reason: Some(JOURNAL_FAILED),
             message: notes.journal_fault.clone(),
             ..TerminalStatus::default()
@@ -437,7 +442,7 @@ fn final_status(
     status
 }
 
-/// The `status.reason` of a pilot that has exited with success, but whose results may be incomplete.
+/// The `status.reason` of a pilot that may have started indexes for which it has no row.
 const JOURNAL_FAILED: &str = "JournalFailed";
 
 /// The `status.reason` of a run that the agent has frozen.

@@ -259,3 +259,16 @@ fn a_pilot_whose_journal_fails_has_no_success() {
     fixture.run(0, RunEvent::Ended(exited(0)));
     assert_eq!(fixture.store(13), "Failed @12 0 [0 Finished] None 0");
 }
+
+#[test]
+fn a_pilot_that_is_stopped_for_its_journal_says_that_rows_may_be_missing() {
+    let mut fixture = ManagerFixture::pilot();
+    fixture.note_pilot(RunNote::JournalFault("I/O error".to_owned()));
+    let evicted = RunExit {
+        stopped: Some(StopReason::Evicted),
+        ..exited(143)
+    };
+    fixture.run(0, RunEvent::Ended(evicted));
+    let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
+    assert_eq!(batch[0].status["reason"], "JournalFailed");
+}

@@ -62,11 +62,11 @@ impl RowRecorder<'_> {
             reason: reason.map(str::to_owned),
             message: message.map(str::to_owned),
         };
-        // A reboot may lose the record of a start, which is not synced.
+        // A reboot may lose the record of a start, which is not synced. So may a failed disk.
         let is_unreported = matches!(
             status.state,
             TaskState::Lost | TaskState::Gone | TaskState::GoneByOperator
-        ) || reason == Some(AGENT_REBOOTED);
+        ) || matches!(reason, Some(AGENT_REBOOTED | "JournalFailed"));
         let indexes = if is_unreported && counts_disruptions {
             pilot.held()
         } else {
