@@ -65,13 +65,15 @@ pub(super) async fn handle(
     let socket = websocket::upgrade_request(&request)?;
     let selector = SourceSelector::new(&info.path, &info.params)?;
     let view = context.engine.view(ReadRevision::Latest).await?;
-    let source = spawn_blocking(move || selector.find(&view)).await;
-    let source = source.map_err(StatusError::internal)??;
+    let found = spawn_blocking(move || selector.find(&view)).await;
+    let found = found.map_err(StatusError::internal)??;
 
     if part == RowPart::Archive {
-        return archive(context, info, &source).await;
+        let response = archive(context, info, &found.source).await;
+        return response.map_err(|failure| found.explain(failure));
     }
-    let response = log(context, info, &source).await?;
+    let response = log(context, info, &found.source).await;
+    let response = response.map_err(|failure| found.explain(failure))?;
     Ok(match socket {
         Some(socket) => socket
             .binary()
@@ -139,7 +141,7 @@ async fn call_agent(
     let task = &source.task;
     let Some(agent) = &source.agent else {
         return Err(StatusError::bad_request(format!(
-            "this run of task \"{task}\" has no log and no files: it never started, or its agent is not known"
+            "this run of task \"{task}\" has no log and no files: it never started, or it is an earlier attempt, whose agent is not recorded"
         )));
     };
     // With the namespace, the agent refuses another tenant's run, whatever a history says.
@@ -152,6 +154,28 @@ async fn call_agent(
             format!("the log and the files of task \"{task}\" were on agent \"{agent}\", which has been deleted")
         })),
         response => response,
+    }
+}
+
+/// A source, with the agent to ask.
+#[derive(Debug)]
+struct FoundSource {
+    source: RunSource,
+    /// Whether the agent is that of a later attempt.
+    is_earlier_attempt: bool,
+}
+
+impl FoundSource {
+    fn explain(&self, failure: StatusError) -> StatusError {
+        if !self.is_earlier_attempt || failure.code() != 404 {
+            return failure;
+        }
+        let RunSource { task, attempt, .. } = &self.source;
+        failure.map_messages(|message| {
+            format!(
+                "attempt {attempt} was not the last of task \"{task}\", and only the last is certain to keep its log and files: {message}"
+            )
+        })
     }
 }
 
@@ -187,7 +211,7 @@ impl SourceSelector {
     }
 
     /// A pilot may have been deleted since the client saw it. The history then has its rows.
-    fn find(&self, view: &StoreView) -> Result<RunSource, StatusError> {
+    fn find(&self, view: &StoreView) -> Result<FoundSource, StatusError> {
         let sources = match self.live_pilot(view) {
             Some(source) => vec![source],
             None => run_sources::find(view, &self.namespace, &self.history, &self.uid),
@@ -203,10 +227,14 @@ impl SourceSelector {
             }));
         };
         // A Task does not record the agents of its earlier attempts. Often it is that of the last.
-        let agent = source.agent.clone();
-        Ok(RunSource {
-            agent: agent.or_else(|| sources.iter().find_map(|other| other.agent.clone())),
-            ..source.clone()
+        let mut source = source.clone();
+        let is_earlier_attempt = source.agent.is_none();
+        if is_earlier_attempt {
+            source.agent = sources.iter().find_map(|other| other.agent.clone());
+        }
+        Ok(FoundSource {
+            source,
+            is_earlier_attempt,
         })
     }
 
