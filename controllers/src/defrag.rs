@@ -289,7 +289,10 @@ impl<'a> DefragSearch<'a> {
 
     /// Whether the task would restart after an eviction and nothing forbids moving it.
     fn may_move(&self, task: &CachedTask) -> bool {
-        task.restarts && self.can_move(task) && (self.ignore_opt_in || self.is_allowed(task))
+        task.restarts
+            && !task.is_pilot
+            && self.can_move(task)
+            && (self.ignore_opt_in || self.is_allowed(task))
     }
 
     /// Whether the task runs, and is tied to no other task and no reservation.

@@ -132,5 +132,9 @@ pub(crate) fn is_surplus(cache: &ObjectCache, task: &CachedTask) -> bool {
 /// Whether an evicted task restarts elsewhere, through its restart policy or its Mesos framework.
 /// A Pod that restarts is replaced by its controller, and waiting for its end would be futile.
 pub(crate) fn restarts_elsewhere(task: &CachedTask) -> bool {
+    // Its index would lose its work. The pilot gets no further range on a drained agent.
+    if task.is_pilot {
+        return false;
+    }
     task.restarts || task.mesos.is_some() || task.pod.as_ref().is_some_and(|pod| pod.restarts)
 }

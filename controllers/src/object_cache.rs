@@ -34,6 +34,8 @@ mod placeholders;
 
 mod failures;
 
+mod pilots;
+
 mod pod_groups;
 
 mod dependant_members;
@@ -91,6 +93,7 @@ impl ObjectCache {
                 self.quota_usage.observe(delta);
                 self.launches.observe(delta);
                 self.failures.observe(delta, now);
+                self.pilots.observe(delta);
             }
             self.index.observe_topology(change);
             if let CacheChange::Namespace(delta) = change {

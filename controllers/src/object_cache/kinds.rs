@@ -21,6 +21,7 @@ use serde_json::{Error, Value};
 use super::agent_contact::AgentContact;
 use super::failures::FailureIndex;
 use super::index::CacheIndex;
+use super::pilots::PilotIndex;
 use super::placeholders::Placeholders;
 use super::pool_access::NamespacePoolIndex;
 use super::quotas::QuotaUsageIndex;
@@ -99,6 +100,7 @@ macro_rules! make {
             pub(super) quota_usage: QuotaUsageIndex,
             pub(super) launches: WaitingLaunchIndex,
             pub(super) failures: FailureIndex,
+            pub(super) pilots: PilotIndex,
             pub(super) confinements: NamespacePoolIndex,
             /// Tasks whose eviction is decided but not yet observed.
             pub(crate) stopping: AssumedEvictions,

@@ -91,6 +91,7 @@ pub(crate) struct ExpectedRun<'a> {
     pub(super) started_at: UnixMillis,
     /// Whether its end is only the right to evict it.
     pub(super) awaits_eviction: bool,
+    pub(super) is_pilot: bool,
     /// When its agent stops it permanently.
     pub(super) deadline: Option<UnixMillis>,
     pub(super) resources: &'a Resources,
@@ -114,6 +115,7 @@ impl<'a> ExpectedRun<'a> {
             end: StartEstimate::new(task, started_at, after(task.run_duration_in(run_time)), now),
             started_at,
             awaits_eviction: false,
+            is_pilot: task.is_pilot,
             deadline: if task.is_service {
                 None
             } else {
@@ -157,6 +159,7 @@ impl<'a> ExpectedRuns<'a> {
             end: StartEstimate::of(task, self.now),
             started_at: task.started_at,
             awaits_eviction: task.has_overrun(self.now) && !task.is_stopping_promptly(),
+            is_pilot: task.is_pilot,
             deadline: if task.is_service {
                 None
             } else {

@@ -8,10 +8,14 @@
 //! - a task that is ahead of it in the same queue, or that may preempt it,
 //! - a framework that is served before it, so that a hold does not override fair shares. Once the
 //!   unit is *overdue*, this exception ends for tasks of at most half its size.
+//!
+//! Pilots end within seconds while others wait, but one at a time, and their arrays replace each. So a
+//! unit that is larger than they are gets a short *early* hold, if only pilots are in its way.
 
 mod bypass;
 mod plan;
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,13 +28,19 @@ use super::runs::{ExpectedRuns, LATE_END};
 use crate::count_limits::blocking_quota;
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{Ledger, SoftHoldOwner, StarvedId};
-use crate::model::{CachedTask, ObjectKey, ObjectName};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::time::UnixMillis;
 
 /// How long a unit waits before capacity is held for it. A pool's ageing period can shorten it.
 const STARVED_AFTER: Span = Span::from_mins(10);
+
+/// An early hold starts after this wait, in which most units start anyway.
+const EARLY_HOLD_START: Span = Span::from_secs(2);
+
+/// It ends after this wait. Pilots that still run then have long indexes, and capacity would stay idle.
+const EARLY_HOLD_END: Span = Span::from_secs(20);
 
 /// A unit is overdue once no task of its class has started for this many times as long.
 const OVERDUE_FACTOR: u64 = 6;
@@ -65,6 +75,8 @@ pub(crate) struct StarvedUnit {
     /// The scalars that it requests.
     total: Resources,
     is_overdue: bool,
+    /// The end of its hold, if that is an early one.
+    early_until: Option<UnixMillis>,
     /// Whether it may have a hold behind another unit of its framework.
     may_follow: bool,
     /// The wait after which shorter units of its framework no longer backfill before a unit.
@@ -102,6 +114,15 @@ impl StarvedUnit {
     pub(crate) fn task(&self) -> Option<&ObjectKey> {
         self.unit.tasks.first().map(|task| &task.key)
     }
+}
+
+/// A unit that may get a hold.
+struct WaitingUnit<'a> {
+    framework: &'a CachedFramework,
+    unit: SchedulingUnit,
+    overdue_at: UnixMillis,
+    /// The starvation time of its pool.
+    wait: Span,
 }
 
 /// The starved units, in the order in which they are served.
@@ -227,6 +248,7 @@ impl StarvationHolds {
         now: UnixMillis,
     ) -> Vec<StarvedUnit> {
         let mut found = Vec::new();
+        let pilot_sizes = LazyCell::new(|| cache.pilot_sizes());
         self.due_at = None;
         for key in queue.frameworks() {
             let framework = cache.queued_framework(key);
@@ -247,47 +269,81 @@ impl StarvationHolds {
                     continue;
                 }
                 let due_at = unit.wait_start().saturating_add(wait);
-                if now < due_at {
-                    self.due_at = self.due_at.into_iter().chain([due_at]).min();
+                let waiting = WaitingUnit {
+                    framework,
+                    unit,
+                    overdue_at: since + wait * OVERDUE_FACTOR,
+                    wait,
+                };
+                if due_at <= now {
+                    progress_at = progress_at.max(since);
+                    found.push((progress_at, waiting));
                     continue;
                 }
-                progress_at = progress_at.max(since);
-                let overdue_at = since + wait * OVERDUE_FACTOR;
-                found.push((progress_at, framework, unit, overdue_at, wait));
+                self.due_at = self.due_at.into_iter().chain([due_at]).min();
+                // It needs no timer, because the end of each pilot starts a round.
+                if (EARLY_HOLD_START..EARLY_HOLD_END).contains(&(now - waiting.unit.wait_start()))
+                    && framework.scheduler == Scheduler::Builtin
+                    && pilot_sizes
+                        .iter()
+                        .any(|size| !size.contains(&waiting.unit.total()))
+                {
+                    found.push((UnixMillis::NEVER, waiting));
+                }
             }
         }
         found.sort_by_key(|(progress_at, ..)| *progress_at);
-        let candidates = found
+        found
             .into_iter()
-            .filter_map(|(_, framework, unit, overdue_at, wait)| {
-                let waited = now - unit.wait_start();
-                let total = unit.total();
-                let all = shares.total();
-                let pools = SchedulingQueue::candidate_pools(cache, shares, all, framework, &unit);
-                let pool = pools.first().filter(|pool| {
-                    all.contains(&total) && !shares.is_capped_below(pool, unit.running_count())
-                })?;
-                // Which of an external framework's tasks started while overdue is not known.
-                let is_bounded = framework.scheduler == Scheduler::Builtin
-                    || shares.framework_allocation(&framework.key).is_zero();
-                Some(StarvedUnit {
-                    contender: queue.contender(shares, &framework.key, pool, &unit),
-                    is_overdue: overdue_at <= now
-                        && is_bounded
-                        && !self.overdue_runs.contains_key(pool),
-                    unit,
-                    total,
-                    agents: Vec::new(),
-                    start: None,
-                    stuck_at: None,
-                    backfill_duration: waited.max(BACKFILL_RUN),
-                    may_follow: framework.scheduler == Scheduler::Builtin
-                        && waited >= wait * QUEUED_HOLD_FACTOR,
-                    rank: 0,
-                    long_wait: wait * QUEUED_HOLD_FACTOR,
-                })
-            });
-        candidates.take(CANDIDATES_MAX).collect()
+            .map(|(_, waiting)| waiting)
+            .filter_map(|waiting| self.candidate(cache, shares, queue, waiting, now))
+            .take(CANDIDATES_MAX)
+            .collect()
+    }
+
+    /// Returns `None` if the unit can never start.
+    fn candidate(
+        &self,
+        cache: &ObjectCache,
+        shares: &Shares,
+        queue: &SchedulingQueue,
+        waiting: WaitingUnit<'_>,
+        now: UnixMillis,
+    ) -> Option<StarvedUnit> {
+        let WaitingUnit {
+            framework,
+            unit,
+            overdue_at,
+            wait,
+        } = waiting;
+        let waited = now - unit.wait_start();
+        let total = unit.total();
+        let all = shares.total();
+        let pools = SchedulingQueue::candidate_pools(cache, shares, all, framework, &unit);
+        let pool = pools.first().filter(|pool| {
+            all.contains(&total) && !shares.is_capped_below(pool, unit.running_count())
+        })?;
+        // Which of an external framework's tasks started while overdue is not known.
+        let is_bounded = framework.scheduler == Scheduler::Builtin
+            || shares.framework_allocation(&framework.key).is_zero();
+        Some(StarvedUnit {
+            contender: queue.contender(shares, &framework.key, pool, &unit),
+            is_overdue: overdue_at <= now
+                && waited >= wait
+                && is_bounded
+                && !self.overdue_runs.contains_key(pool),
+            early_until: (waited < wait).then(|| unit.wait_start() + EARLY_HOLD_END),
+            unit,
+            total,
+            agents: Vec::new(),
+            start: None,
+            stuck_at: None,
+            backfill_duration: waited.max(BACKFILL_RUN),
+            may_follow: framework.scheduler == Scheduler::Builtin
+                && waited >= wait * QUEUED_HOLD_FACTOR,
+            rank: 0,
+            long_wait: wait * QUEUED_HOLD_FACTOR,
+        })
     }
 
     /// Releases the holds of a unit that was just placed, if it has any.

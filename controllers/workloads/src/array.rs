@@ -28,6 +28,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::kinds::run_history::RunHistory;
+use manifests::lifecycle::TaskState;
 use manifests::workload::{JOB_NAME_LABEL, JOB_UID_LABEL, is_array};
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -96,6 +97,7 @@ impl WorkloadController for ArrayController {
         let job = context.cache.jobs.get(key).filter(|job| self.has_work(job));
         let Some((job, spec)) = job.and_then(|job| Some((job, job.spec.as_ref()?))) else {
             self.live.remove(key);
+            self.census.set_demand(key, None);
             return WritePlan::default();
         };
 
@@ -105,9 +107,19 @@ impl WorkloadController for ArrayController {
             plan.requeue(end);
             return plan;
         }
+        self.census.set_demand(key, None);
         let (plan, created) = sync::reconcile(job, spec, &self.census, live, context);
         live.pacing.on_plan(&plan, context);
         self.census.set_creating(key, created);
+
+        let is_pending = |task: &EndpointTask| task.status.state == TaskState::Pending;
+        if created > 0 || self.census.pilots(job.uid()).any(is_pending) {
+            let demand = live
+                .template
+                .as_ref()
+                .map(|template| template.demand.as_str());
+            self.census.set_demand(key, demand);
+        }
         plan
     }
 }

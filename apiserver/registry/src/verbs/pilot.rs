@@ -48,7 +48,7 @@ pub(super) fn complete(
     pod_framework::check_for_pilot(staged, &pod, submitter).map_err(forbidden)?;
     spec.framework = pod_framework::choose(staged, context, &pod, submitter)?;
     spec.pilot = task.spec.pilot.take();
-    add_preferences(&mut spec, task.spec.affinity.take());
+    add_affinity(&mut spec, task.spec.affinity.take());
     task.spec = spec;
 
     task.annotations_mut().extend(pilot::annotations(pod));
@@ -71,17 +71,36 @@ fn array_of(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Result<Job,
     })
 }
 
-/// Adds the controller's preferences among agents to those of the template.
-fn add_preferences(spec: &mut TaskSpec, given: Option<Box<Affinity>>) {
-    let terms = given
-        .and_then(|affinity| affinity.node_affinity)
-        .and_then(|agents| agents.preferred_during_scheduling_ignored_during_execution);
-    let Some(terms) = terms else {
+/// Adds the controller's choice among agents to that of the template. It can only narrow it.
+fn add_affinity(spec: &mut TaskSpec, given: Option<Box<Affinity>>) {
+    let Some(given) = given.and_then(|affinity| affinity.node_affinity) else {
         return;
     };
-
     let affinity = spec.affinity.get_or_insert_default();
     let agents = affinity.node_affinity.get_or_insert_default();
-    let preferred = &mut agents.preferred_during_scheduling_ignored_during_execution;
-    preferred.get_or_insert_default().extend(terms);
+
+    if let Some(terms) = given.preferred_during_scheduling_ignored_during_execution {
+        let preferred = &mut agents.preferred_during_scheduling_ignored_during_execution;
+        preferred.get_or_insert_default().extend(terms);
+    }
+
+    let Some(added) = given.required_during_scheduling_ignored_during_execution else {
+        return;
+    };
+    let Some(required) = &mut agents.required_during_scheduling_ignored_during_execution else {
+        agents.required_during_scheduling_ignored_during_execution = Some(added);
+        return;
+    };
+    // The terms are alternatives, so each gets the expressions. An empty one must go on matching nothing.
+    for term in &mut required.node_selector_terms {
+        let lists = [&term.match_expressions, &term.match_fields];
+        if lists.into_iter().flatten().all(Vec::is_empty) {
+            continue;
+        }
+        let terms = added.node_selector_terms.iter();
+        let expressions = terms.flat_map(|own| own.match_expressions.iter().flatten());
+        term.match_expressions
+            .get_or_insert_default()
+            .extend(expressions.cloned());
+    }
 }

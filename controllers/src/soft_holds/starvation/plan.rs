@@ -29,6 +29,7 @@ impl HoldPlanner<'_> {
     pub(super) fn hold_for(&mut self, mut candidates: Vec<StarvedUnit>) -> Vec<StarvedUnit> {
         let mut units = Vec::new();
         let mut behind = Vec::new();
+        let early = Vec::from_iter(candidates.extract_if(.., |unit| unit.early_until.is_some()));
         while units.len() < UNITS_MAX
             && let Some(starved) = take_first(&mut candidates, self.shares)
         {
@@ -46,7 +47,38 @@ impl HoldPlanner<'_> {
                 units.extend(held);
             }
         }
+        for starved in early {
+            let mut frameworks = units.iter().map(|other| &other.contender.framework);
+            if units.len() < UNITS_MAX && !frameworks.any(|key| *key == starved.contender.framework)
+            {
+                units.extend(self.hold_early(starved));
+            }
+        }
         units
+    }
+
+    /// Holds the agents on which only pilots are in the unit's way. The end of the hold stands for the
+    /// unit's start, so no pilot can backfill it.
+    fn hold_early(&mut self, mut starved: StarvedUnit) -> Option<StarvedUnit> {
+        let end = starved.early_until?;
+        let mut fit = self.choose_agents(&starved, Vec::new())?;
+        let fits_without_pilots = fit.agents.iter().all(|(agent, needed)| {
+            let others = self.runs.on(agent).into_iter().filter(|run| !run.is_pilot);
+            let taken = sum_scalars(others.map(|run| run.resources));
+            self.ledger
+                .account(agent)
+                .total()
+                .saturating_sub(&taken)
+                .contains(needed)
+        });
+        if fit.is_limited || !fits_without_pilots {
+            return None;
+        }
+
+        fit.start = StartEstimate::At(end);
+        fit.is_immediate = false;
+        starved.stuck_at = Some(end);
+        Some(self.hold(starved, fit))
     }
 
     /// Holds capacity for the time after the last of the framework's `units`. A unit that is no larger

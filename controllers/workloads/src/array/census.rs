@@ -21,6 +21,9 @@ pub(super) struct TaskCensus {
     live: KeyCounts,
     /// The number of pilots that each array's plan in flight creates.
     creating: BTreeMap<NamespacedName, usize>,
+    /// The demand of each array that has a pending pilot, and the number of arrays with each demand.
+    demands: BTreeMap<NamespacedName, String>,
+    demand_counts: KeyCounts,
     frameworks_wanting_offers: BTreeSet<NamespacedName>,
 }
 
@@ -95,6 +98,21 @@ impl TaskCensus {
         } else {
             self.creating.insert(array.clone(), count);
         }
+    }
+
+    pub(super) fn set_demand(&mut self, array: &NamespacedName, demand: Option<&str>) {
+        if let Some(old) = self.demands.remove(array) {
+            self.demand_counts.add(&old, -1);
+        }
+        if let Some(new) = demand {
+            self.demands.insert(array.clone(), new.to_owned());
+            self.demand_counts.add(new, 1);
+        }
+    }
+
+    /// Whether an array with this demand has a pending pilot.
+    pub(super) fn is_awaited(&self, demand: &str) -> bool {
+        self.demand_counts.get(demand) > 0
     }
 
     pub(super) fn pilots<'a>(

@@ -7,10 +7,10 @@ use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb
 use manifests::kinds::{API_VERSION, PilotSpec};
 use manifests::resources::Milli;
 use manifests::stored_bytes::FULL_ANNOTATION;
-use manifests::workload::{JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL};
-use serde_json::json;
+use manifests::workload::{JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL, PilotStartFailures};
+use serde_json::{Value, json};
 
-use super::census::TaskCensus;
+use super::start_failures::blames_agents;
 use crate::cache::WorkloadCache;
 use crate::controller::SyncContext;
 use crate::object::ApiObject;
@@ -19,42 +19,67 @@ use crate::object::ApiObject;
 /// is capacity, and costs little while there is none.
 pub(super) const ARRAY_PENDING_MIN: usize = 16;
 
-/// The same for all arrays of a namespace. Each array may have one pending pilot beyond it.
+/// The same for all arrays of a namespace. An array's only pending pilot may exceed it.
 const NAMESPACE_PENDING_MIN: usize = 64;
 
 /// Arrays leave one part in so many of a quota on the number of Tasks to the tenant's other work.
 const RESERVE_PARTS: usize = 10;
 
-/// Returns how many pending pilots the namespace allows an array to add.
-pub(super) fn namespace_allowance(
-    census: &TaskCensus,
-    namespace: &str,
-    pending: usize,
-    bound: usize,
-) -> usize {
-    let left = NAMESPACE_PENDING_MIN
-        .max(bound)
-        .saturating_sub(census.pending_pilots(namespace));
-    left.max(usize::from(pending == 0))
+/// Pending pilots take one part in so many of such a quota, and as much again with the first of each array.
+const PENDING_PARTS: usize = 4;
+
+/// What an array has, and what the other arrays of its namespace have.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PilotCounts {
+    pub pending: usize,
+    pub bound: usize,
+    pub namespace_pending: usize,
+    pub namespace_live: usize,
+    /// Whether another array has a pending pilot that needs the same agents.
+    pub has_waiting_peer: bool,
 }
 
-/// Returns the quota that allows the fewest further pilots, with their number.
-pub(super) fn quota_allowance<'a>(
-    census: &TaskCensus,
+impl PilotCounts {
+    /// Returns how many pilots the array may add under this quota on the number of Tasks.
+    ///
+    /// Hundreds of arrays may wait for one GPU. If each had a pending pilot, an array that needs no GPU
+    /// would wait behind them for the quota. So arrays that need the same share their pending pilots.
+    pub(super) fn allowance(self, quota: Option<usize>) -> usize {
+        let Some(quota) = quota else {
+            return self.pending_allowance(NAMESPACE_PENDING_MIN, true);
+        };
+        let pending_max = NAMESPACE_PENDING_MIN.min(quota / PENDING_PARTS);
+        let may_exceed = !self.has_waiting_peer || self.namespace_pending < 2 * pending_max;
+
+        let reserve = quota / RESERVE_PARTS;
+        let mut left = (quota - reserve).saturating_sub(self.namespace_live);
+        if self.pending + self.bound == 0 && !self.has_waiting_peer {
+            left = left.max(usize::from(
+                self.namespace_live < quota - reserve.div_ceil(2),
+            ));
+        }
+        left.min(self.pending_allowance(pending_max, may_exceed))
+    }
+
+    fn pending_allowance(self, pending_max: usize, may_exceed: bool) -> usize {
+        let left = pending_max
+            .max(self.bound)
+            .saturating_sub(self.namespace_pending);
+        left.max(usize::from(self.pending == 0 && may_exceed))
+    }
+}
+
+/// Returns the quota that allows the fewest Tasks, with their number.
+pub(super) fn task_quota<'a>(
     namespace: &str,
     cache: &'a WorkloadCache,
 ) -> Option<(&'a ResourceQuota, usize)> {
     let quotas = cache.quotas.in_namespace(namespace);
     let limits = quotas.filter_map(|quota| Some((quota, task_count_max(quota)?)));
-    let (quota, limit) = limits.min_by_key(|(_, limit)| *limit)?;
-    let reserve = limit / RESERVE_PARTS;
     // Without a reserve, the server's rejection says more than this controller could.
-    (reserve > 0).then(|| {
-        (
-            quota,
-            (limit - reserve).saturating_sub(census.live_pilots(namespace)),
-        )
-    })
+    limits
+        .min_by_key(|(_, limit)| *limit)
+        .filter(|(_, limit)| *limit >= RESERVE_PARTS)
 }
 
 fn task_count_max(quota: &ResourceQuota) -> Option<usize> {
@@ -84,12 +109,27 @@ pub(super) fn full_quota<'a>(
     quotas.find(|quota| quota.annotation(FULL_ANNOTATION).is_some())
 }
 
+/// Returns the affinity that keeps a new pilot from the agents on which others have failed to start.
+pub(super) fn node_affinity(failures: &PilotStartFailures, cache: &WorkloadCache) -> Option<Value> {
+    if failures.agents.is_empty() {
+        return None;
+    }
+    let others =
+        json!({ "key": "kubernetes.io/hostname", "operator": "NotIn", "values": failures.agents });
+    let term = json!({ "matchExpressions": [others] });
+    Some(if blames_agents(failures, cache) {
+        json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } })
+    } else {
+        json!({ "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 100, "preference": term }] })
+    })
+}
+
 /// Returns the creation of a pilot. A whole `Task` would have defaults that are the template's to decide.
 pub(super) fn create_pilot(
     job: &Job,
     spec: &JobSpec,
     template_hash: &str,
-    avoided_agents: &[String],
+    node_affinity: Option<&Value>,
     context: &SyncContext<'_>,
 ) -> TransactionOperation {
     let name = context.generate_name(&format!("{}-", job.name()));
@@ -115,10 +155,8 @@ pub(super) fn create_pilot(
     };
 
     let mut body = json!({ "apiVersion": API_VERSION, "kind": "Task", "metadata": metadata, "spec": { "pilot": pilot } });
-    if !avoided_agents.is_empty() {
-        let others = json!({ "key": "kubernetes.io/hostname", "operator": "NotIn", "values": avoided_agents });
-        body["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
-            json!([{ "weight": 100, "preference": { "matchExpressions": [others] } }]);
+    if let Some(affinity) = node_affinity {
+        body["spec"]["affinity"]["nodeAffinity"] = affinity.clone();
     }
     TransactionOperation {
         target: TransactionTarget {
@@ -130,5 +168,29 @@ pub(super) fn create_pilot(
         subresource: None,
         verb: TransactionVerb::Create,
         body,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrays_that_wait_for_the_same_leave_the_quota_to_others() {
+        for quota in [20, 250] {
+            let first_pilot = |waiting: usize, has_waiting_peer: bool| {
+                let counts = PilotCounts {
+                    pending: 0,
+                    bound: 0,
+                    namespace_pending: waiting,
+                    namespace_live: waiting,
+                    has_waiting_peer,
+                };
+                counts.allowance(Some(quota)).min(ARRAY_PENDING_MIN)
+            };
+            let waiting = (0..300).fold(0, |waiting, _| waiting + first_pilot(waiting, true));
+            assert!(waiting <= quota / 2, "{waiting} of {quota}");
+            assert_eq!(first_pilot(waiting, false), 1);
+        }
     }
 }

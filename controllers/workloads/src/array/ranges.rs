@@ -123,11 +123,11 @@ impl RangePlanner<'_> {
         } else {
             LIFETIME
         };
-        // Up to a fifth more, so that pilots which started together do not end together.
+        // Up to a fifth less, so that pilots which started together do not end together.
         let spread = pilot.task.name().bytes().map(i32::from).sum::<i32>() % 16;
         let bound_at = cached.status.bound_at.as_ref();
         let since = bound_at.map_or(pilot.task.created(), |at| at.0);
-        let is_old = self.context.now.duration_since(since) > lifetime + lifetime * spread / 80;
+        let is_old = self.context.now.duration_since(since) > lifetime - lifetime * spread / 80;
         pilot.is_ending = is_old
             || self
                 .template

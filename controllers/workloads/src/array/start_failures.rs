@@ -7,6 +7,7 @@ use manifests::workload::PilotStartFailures;
 
 use super::pilot::PilotDraft;
 use super::results::is_interruption;
+use crate::cache::WorkloadCache;
 use crate::object::ApiObject;
 
 const FIRST_BACKOFF_MS: i64 = 1_000;
@@ -14,6 +15,10 @@ const BACKOFF_MAX_MS: i64 = 60_000;
 
 /// So many pilots in a row must fail before their array does.
 const ERRORS_MAX: u32 = 3;
+
+/// If pilots fail on more agents, or in so many attempts, the cause is their template.
+const BLAMED_AGENTS_MAX: usize = 2;
+const BACKOFFS_MAX: u32 = 5;
 
 /// The list is in the affinity of each new pilot.
 const AVOIDED_AGENTS_MAX: usize = 16;
@@ -96,8 +101,18 @@ pub(super) fn backoff_end(failures: &PilotStartFailures, now: Timestamp) -> Opti
     Timestamp::from_millisecond(failures.retry_at_ms).ok()
 }
 
-/// Whether the array should fail. The first pilots may all have gone to one broken host, so it takes a
-/// second attempt, which prefers other agents.
-pub(super) const fn is_hopeless(failures: &PilotStartFailures) -> bool {
+/// Whether a further attempt on these agents is futile. The first pilots may all have gone to one broken
+/// host, so it takes a second attempt, which prefers other agents.
+pub(super) const fn is_persistent(failures: &PilotStartFailures) -> bool {
     failures.errors >= ERRORS_MAX && failures.backoffs >= 2
+}
+
+/// Whether the cause of persistent failures may be the agents. In a busy cluster only a broken host has
+/// free capacity. The array then waits for another agent, instead of failing.
+pub(super) fn blames_agents(failures: &PilotStartFailures, cache: &WorkloadCache) -> bool {
+    let mut agents = cache.agents.in_namespace("");
+    is_persistent(failures)
+        && failures.backoffs < BACKOFFS_MAX
+        && failures.agents.len() <= BLAMED_AGENTS_MAX
+        && agents.any(|agent| failures.agents.iter().all(|name| name != agent.name()))
 }

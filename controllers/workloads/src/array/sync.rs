@@ -222,6 +222,10 @@ impl ArraySync<'_> {
             }
             if pilot.is_unreachable() {
                 self.recorder.give_up(pilot, &own);
+                // It would count against `parallelism` until it is lost.
+                if !is_all && pilot.is_idle() {
+                    pilot.release();
+                }
             }
         }
     }
@@ -290,8 +294,16 @@ impl ArraySync<'_> {
             return None;
         }
         let failures = self.progress.start_failures.as_ref()?;
-        start_failures::is_hopeless(failures)
-            .then(|| JobOutcome::new(false, START_FAILED, &failures.message))
+        if !start_failures::is_persistent(failures) {
+            return None;
+        }
+        let mut pending = self.pilots.iter().filter(|pilot| pilot.is_pending());
+        if start_failures::blames_agents(failures, self.context.cache)
+            && pending.all(|pilot| pilot.task.awaits_capacity())
+        {
+            return None;
+        }
+        Some(JobOutcome::new(false, START_FAILED, &failures.message))
     }
 
     /// Stops the indexes that run. Their rows come with the end of their pilots.

@@ -2,6 +2,8 @@
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Taint, Toleration};
+use manifests::accept::POOL_ANNOTATION;
+use manifests::kinds::gpu::GpuSelector;
 use manifests::selector::tolerates;
 use serde_json::json;
 
@@ -19,6 +21,8 @@ const URIS_ANNOTATION: &str = "stoa.dev/uris";
 pub(super) struct PilotTemplate {
     pub job_uid: String,
     pub hash: String,
+    /// It is equal for the arrays of a namespace whose pilots wait for the same capacity.
+    pub demand: String,
     /// Whether an index would find what the one before it has left in a volume or a fetched file.
     pub needs_pilot_per_index: bool,
     /// Whether an index that may have started must not simply start again. A pilot then holds one
@@ -38,17 +42,35 @@ impl PilotTemplate {
         let mut volumes = pod.volumes.iter().flatten();
         let has_empty_dir = volumes.any(|volume| volume.empty_dir.is_some());
         let tolerations = pod.tolerations.clone().unwrap_or_default();
+        let resources = pod.containers.first().map(|container| &container.resources);
+        let placement = json!([
+            resources,
+            pod.node_selector,
+            pod.affinity,
+            pod.tolerations,
+            pod.volumes,
+            pod.priority_class_name,
+            pod.scheduler_name,
+        ]);
 
         let annotations = template
             .metadata
             .as_ref()
             .and_then(|metadata| metadata.annotations.as_ref());
         let has_uris = annotations.is_some_and(|all| all.contains_key(URIS_ANNOTATION));
+        let choices = [
+            POOL_ANNOTATION,
+            GpuSelector::MODEL_ANNOTATION,
+            GpuSelector::MEMORY_ANNOTATION,
+        ];
+        let choices = choices.map(|key| annotations.and_then(|all| all.get(key)));
+        let demand = short_hash(json!([placement, choices]).to_string().as_bytes());
         let text = json!(template).to_string();
         let job_annotations = job.metadata.annotations.iter().flatten();
         Self {
             job_uid: job.uid().to_owned(),
             hash: short_hash(text.as_bytes()),
+            demand: format!("{}/{demand}", job.namespace()),
             needs_pilot_per_index: has_empty_dir || has_uris,
             counts_disruptions: counts_disruptions(spec),
             bytes: text.len() + job_annotations.map(|(_, value)| value.len()).sum::<usize>(),

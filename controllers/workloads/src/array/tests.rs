@@ -238,6 +238,33 @@ fn pilots_that_cannot_start_use_no_attempt() {
 }
 
 #[test]
+fn a_cancelled_index_of_an_unreachable_pilot_frees_its_place() {
+    let mut cluster = SimulatedCluster::new(2, &json!({ "parallelism": 1 }), LONG);
+    cluster.run_for(1_000);
+    cluster.lose_pilot(TaskState::Unreachable);
+    cluster.cancel("0");
+    cluster.finish();
+    assert_eq!(cluster.status_text("completedIndexes"), "1");
+}
+
+#[test]
+fn an_array_does_not_fail_before_another_agent_has_been_tried() {
+    let mut cluster = array(4, SHORT);
+    for name in ["a1", "a2"] {
+        let agent = json!({ "metadata": { "name": name }, "spec": {} });
+        cluster.fixture.put("agents", agent);
+    }
+    cluster.start_failure = Some(json!({ "state": "Failed", "reason": "LaunchFailed" }));
+    cluster.run_for(2_000);
+    cluster.slots = 0;
+    cluster.run_for(10_000);
+    assert_eq!(cluster.end_reason(), None);
+    let pilot = &cluster.pilots.values().next().unwrap().task;
+    let affinity = &pilot["spec"]["affinity"]["nodeAffinity"];
+    assert!(affinity["requiredDuringSchedulingIgnoredDuringExecution"].is_object());
+}
+
+#[test]
 fn a_lower_parallelism_stops_no_index_and_a_suspension_fails_none() {
     let mut cluster = SimulatedCluster::new(8, &on_disruption("Count"), |_, _| (3_000, 0));
     cluster.slots = 4;

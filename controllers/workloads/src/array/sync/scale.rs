@@ -5,7 +5,7 @@ use manifests::bundle::TransactionVerb;
 
 use super::{ArraySync, PILOTS_PER_PLAN_MAX};
 use crate::array::new_pilots::{
-    ARRAY_PENDING_MIN, create_pilot, namespace_allowance, quota_allowance,
+    ARRAY_PENDING_MIN, PilotCounts, create_pilot, node_affinity, task_quota,
 };
 use crate::array::start_failures;
 use crate::controller::BATCH_MAX;
@@ -41,13 +41,13 @@ impl ArraySync<'_> {
             .min(self.shared_allowance(pending, bound))
             .min(self.context.creates_max);
         let failures = self.progress.start_failures.as_ref();
-        let avoided = failures.map_or(&[][..], |failures| &failures.agents);
+        let affinity = failures.and_then(|failures| node_affinity(failures, self.context.cache));
         for _ in 0..count {
             let creation = create_pilot(
                 self.job,
                 self.spec,
                 &self.template.hash,
-                avoided,
+                affinity.as_ref(),
                 self.context,
             );
             self.plan.operations.push(creation);
@@ -98,7 +98,9 @@ impl ArraySync<'_> {
                 .get_or_insert_with(|| (START_FAILED, failures.message.clone()));
         }
         // The array fails unless one of the pilots that it still has starts an index.
-        if start_failures::is_hopeless(failures) {
+        if start_failures::is_persistent(failures)
+            && !start_failures::blames_agents(failures, self.context.cache)
+        {
             return 0;
         }
         let Some(end) = end else {
@@ -111,22 +113,29 @@ impl ArraySync<'_> {
     /// Returns how many pilots the limits that the namespace's arrays share allow.
     fn shared_allowance(&mut self, pending: usize, bound: usize) -> usize {
         let namespace = self.job.namespace();
-        let allowance = namespace_allowance(self.census, namespace, pending, bound);
-        let Some((quota, left)) = quota_allowance(self.census, namespace, self.context.cache)
-        else {
-            return allowance;
+        let counts = PilotCounts {
+            pending,
+            bound,
+            namespace_pending: self.census.pending_pilots(namespace),
+            namespace_live: self.census.live_pilots(namespace),
+            has_waiting_peer: self.census.is_awaited(&self.template.demand),
         };
-        if left == 0 {
+        let Some((quota, limit)) = task_quota(namespace, self.context.cache) else {
+            return counts.allowance(None);
+        };
+
+        let allowance = counts.allowance(Some(limit));
+        if allowance == 0 && pending == 0 {
             self.plan.requeue(self.context.now + QUOTA_POLL);
         }
-        if left == 0 && pending + bound == 0 {
+        if allowance == 0 && pending + bound == 0 {
             let message = format!(
-                "other arrays use nine tenths of the Tasks that quota {} allows, and the rest is kept for \
-                 other work; the array starts as their pilots end",
+                "other arrays have all the pilots that quota {} allows, and the rest is kept for other \
+                 work; the array starts as their pilots end",
                 quota.name()
             );
             self.obstacle = Some(("TooManyPilots", message));
         }
-        allowance.min(left)
+        allowance
     }
 }
