@@ -19,7 +19,7 @@ const SELF_RESOURCES: [&str; 4] = [
 ];
 
 /// Stoa's own endpoints, which discovery does not list.
-const EXTRAS: [(&str, &str); 33] = [
+const EXTRAS: [(&str, &str); 34] = [
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/exec"),
     ("POST", "/apis/stoa.dev/v1/namespaces/b/tasks/x/attach"),
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/portforward"),

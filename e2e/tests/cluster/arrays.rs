@@ -1,5 +1,8 @@
 //! Cancels, resumes, throttles and extends arrays, as a user does.
 
+mod indexes;
+mod kept_runs;
+
 use std::time::Duration;
 
 use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
@@ -28,7 +31,7 @@ fn arrays_keep_their_runs_through_cancellations_and_changes() {
             Box::pin(cancel_and_rerun(&cluster)),
             Box::pin(cancel_before_the_parent(&cluster)),
             Box::pin(throttle_and_extend(&cluster)),
-            Box::pin(repeat_an_evicted_index(&cluster)),
+            Box::pin(repeat_the_index_of_a_deleted_pilot(&cluster)),
             Box::pin(limit_an_interactive_command(&cluster)),
             Box::pin(follow_to_the_end(&cluster)),
         )?;
@@ -96,20 +99,6 @@ fn release(cluster: &TestCluster, name: &str) -> TestResult<()> {
     Ok(std::fs::write(cluster.root().join(name), "")?)
 }
 
-/// Does what `kubectl drain` does with a Pod, whether that runs or has ended.
-async fn evict_first_run(cluster: &TestCluster, array: &str) -> TestResult<()> {
-    let name = stoa(
-        cluster,
-        &format!("runs {array} -o jsonpath={{.items[0].name}}"),
-    )
-    .await?;
-    let name = name.trim();
-    let path = format!("/api/v1/namespaces/default/pods/{name}/eviction");
-    let eviction = serde_json::json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-    harness::connect::write_json(&cluster.client("s1").await?, "POST", &path, &eviction).await?;
-    expect_output(cluster, &format!("get pod/{name} --ignore-not-found"), "").await
-}
-
 async fn cancel_and_rerun(cluster: &TestCluster) -> TestResult<()> {
     submit(cluster, "scan", "1-4%1").await?;
     stoa(cluster, "run cleanup -d --after-end scan -- true").await?;
@@ -124,7 +113,7 @@ async fn cancel_and_rerun(cluster: &TestCluster) -> TestResult<()> {
 
     stoa(cluster, "cancel scan").await?;
     expect_success(cluster, "task/cleanup").await?;
-    expect_output(cluster, "get pods -l job-name=scan -o name", "").await?;
+    expect_output(cluster, "get tasks -l job-name=scan -o name", "").await?;
     expect_states(cluster, "scan", "Killed Killed Killed").await?;
     assert!(stoa(cluster, "runs scan").await?.contains("scan_2,4"));
     for line in ["logs scan", "logs -f scan", "logs job/scan --all-pods"] {
@@ -141,11 +130,12 @@ async fn cancel_and_rerun(cluster: &TestCluster) -> TestResult<()> {
     expect_states(
         cluster,
         "scan",
-        "Killed Killed Finished Finished Finished Finished",
+        "Killed Finished Finished Killed Finished Finished",
     )
     .await?;
     stoa(cluster, "delete job/scan").await?;
-    expect_output(cluster, "get tasks -l job-name=scan -o name", "").await
+    let rows = "get runhistories -l batch.kubernetes.io/job-name=scan -o name";
+    expect_output(cluster, rows, "").await
 }
 
 async fn cancel_before_the_parent(cluster: &TestCluster) -> TestResult<()> {
@@ -192,9 +182,7 @@ async fn throttle_and_extend(cluster: &TestCluster) -> TestResult<()> {
 
     release(cluster, "wide")?;
     expect_success(cluster, "job/wide").await?;
-    evict_first_run(cluster, "wide").await?;
-    expect_states(cluster, "wide", "Finished Finished Finished").await?;
-    expect_output(cluster, limits, "1h 1h 1h").await
+    expect_states(cluster, "wide", "Finished Finished Finished").await
 }
 
 async fn follow_to_the_end(cluster: &TestCluster) -> TestResult<()> {
@@ -214,20 +202,14 @@ async fn follow_to_the_end(cluster: &TestCluster) -> TestResult<()> {
     Ok(())
 }
 
-async fn repeat_an_evicted_index(cluster: &TestCluster) -> TestResult<()> {
+async fn repeat_the_index_of_a_deleted_pilot(cluster: &TestCluster) -> TestResult<()> {
     submit(cluster, "saves", "1").await?;
     expect_output(cluster, "logs saves", "began 1").await?;
-    evict_first_run(cluster, "saves").await?;
-    expect_states(cluster, "saves", "Killed Running").await?;
-
-    // Deleting a task removes it, whether its Pod is gone or runs.
     stoa(cluster, "delete tasks -l job-name=saves").await?;
-    expect_output(
-        cluster,
-        "runs saves -o jsonpath={.items[*].reason}",
-        "TaskDeleted",
-    )
-    .await
+    expect_states(cluster, "saves", "Killed Running").await?;
+    let logs = stoa(cluster, "logs saves").await?;
+    assert_eq!(logs.matches("began 1").count(), 2, "{logs}");
+    stoa(cluster, "cancel saves").await.map(drop)
 }
 
 async fn limit_an_interactive_command(cluster: &TestCluster) -> TestResult<()> {

@@ -82,7 +82,7 @@ impl InterruptionCase {
             }
             StopMethod::ExecutorLoss => self.launch == LaunchMethod::MesosGroup,
             StopMethod::TimeLimit => can_be_timed,
-            StopMethod::Probe => can_be_timed && has_manifest,
+            StopMethod::Probe => can_be_timed && has_manifest && !self.is_array(),
             StopMethod::DiskLimit => can_be_timed && has_manifest && !self.is_mesos(),
             StopMethod::OomKill => has_code,
             StopMethod::ExpectedOomKill => has_code && !self.is_mesos(),
@@ -94,7 +94,11 @@ impl InterruptionCase {
     }
 
     pub(super) const fn is_pod(&self) -> bool {
-        matches!(self.launch, LaunchMethod::Array | LaunchMethod::Job)
+        matches!(self.launch, LaunchMethod::Job)
+    }
+
+    pub(super) const fn is_array(&self) -> bool {
+        matches!(self.launch, LaunchMethod::Array)
     }
 
     pub(super) const fn is_mesos(&self) -> bool {

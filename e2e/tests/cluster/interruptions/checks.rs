@@ -155,7 +155,7 @@ async fn check_commands(
         assert!(succeeds || !why.contains("succeeded on"), "{case:?} {why}");
     }
     // On a busy host, the time limit can come before the first line.
-    if case.is_pod() && case.pid_file.exists() {
+    if (case.is_pod() || case.is_array()) && case.pid_file.exists() {
         wait::until("the log", TIMEOUT, async || {
             let log = cluster.stoa(&["logs", &run.name]).await?.ok()?;
             error::ensure(log.contains("began"), || format!("{case:?} {log}"))
