@@ -4,6 +4,7 @@ use manifests::kinds::Task;
 use manifests::kinds::gpu::GpuDemand;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Resources};
 use manifests::sizes::limits_of;
+use manifests::workload::INDEX_FAILURES_KEY;
 use serde::{Deserialize, Serialize};
 
 /// A run's resource requests and priority, which the agent uses under resource pressure.
@@ -69,10 +70,19 @@ impl RunRequests {
                 .into_iter()
                 .find(|bytes| *bytes > 0 && !is_executor),
             gpus: request.get(GPUS).floor(),
-            gpu_demand: GpuDemand::of(task, request).filter(GpuDemand::is_selective),
+            gpu_demand: gpu_demand(task, request).filter(GpuDemand::is_selective),
             is_executor,
         }
     }
+}
+
+/// A pilot holds no index when it is placed, so an annotation says whether it is for a retry.
+fn gpu_demand(task: &Task, request: &Resources) -> Option<GpuDemand> {
+    let mut demand = GpuDemand::of(task, request)?;
+    let annotations = task.metadata.annotations.as_ref();
+    demand.is_retry |= task.spec.pilot.is_some()
+        && annotations.is_some_and(|all| all.contains_key(INDEX_FAILURES_KEY));
+    Some(demand)
 }
 
 #[cfg(test)]

@@ -10,10 +10,12 @@ use manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, GPU_FAILING};
 use manifests::kinds::gpu::{GpuCard, GpuDemand};
 use manifests::{codec, decode};
 use network::edge::problem::ProblemCondition;
-use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::journal::JournalReader;
+use runtime::edge::files::run::RunDir;
 use runtime::edge::files::write_atomic;
 use runtime::rootfs::MountSource;
+use runtime::{RunExit, RunId};
 use tokio::sync::Notify;
 use tracing::warn;
 
@@ -325,7 +327,7 @@ impl GpuAllocator {
         if own.is_empty() {
             return;
         }
-        if let Ok(Some(end)) = self.data_dir.run(run).exit() {
+        for end in command_exits(&self.data_dir.run(run)).unwrap_or_default() {
             self.change_history(|history| history.record(&own, &end));
         }
         self.records.release(run);
@@ -354,9 +356,19 @@ impl GpuAllocator {
     }
 }
 
+/// Returns how the commands of a finished run have ended. A pilot succeeds even if its index has failed.
+fn command_exits(dir: &RunDir) -> io::Result<Vec<RunExit>> {
+    if !dir.spec()?.is_some_and(|spec| spec.is_pilot()) {
+        return Ok(Vec::from_iter(dir.exit()?));
+    }
+    // The supervisor has marked all ends as trusted before its own exit.
+    let ended = JournalReader::read_after_reboot(dir)?.ended;
+    Ok(ended.into_iter().map(|index| index.exit).collect())
+}
+
 #[cfg(test)]
 mod tests {
-    use runtime::{ExitCause, RunExit, RunSpec};
+    use runtime::{ExitCause, RunSpec};
 
     use super::*;
 

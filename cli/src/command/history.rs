@@ -87,7 +87,8 @@ impl<'a> RowFilter<'a> {
     }
 }
 
-/// Returns the runs of a history, and those that its pilots among `tasks` have yet to record.
+/// Returns the runs of a history, and those that its pilots among `tasks` have yet to record. Only the
+/// runs of a single index have their messages.
 ///
 /// A row moves from its pilot to the head, and from there to a chunk. So the caller must have read
 /// the tasks before the head. Otherwise a row could move past the reader.
@@ -98,6 +99,7 @@ pub(super) async fn read_runs(
     filter: RowFilter<'_>,
 ) -> CliResult<RunSet> {
     let mut runs = RunSet::new(head.name_any());
+    runs.keeps_messages = filter.indexes.is_some_and(|indexes| indexes.count() == 1);
     let requests = futures::stream::iter(filter.chunk_numbers(head)).map(|number| async move {
         let path = object_path(cluster, &head.chunk_name(number));
         let chunk = why::get::<RunHistory>(cluster.client(), &path).await;

@@ -1,5 +1,7 @@
 //! `stoa why`: prints the subresource `why` of each object, or the list of problems.
 
+mod index;
+
 use futures::future::join_all;
 use manifests::codec;
 use why::explain::count;
@@ -60,6 +62,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         );
     }
     let targets = match &args.words[..] {
+        [text] if index::is_index(text) => {
+            let Some(job) = Box::pin(index::print_runs(&cluster, text)).await? else {
+                return Ok(());
+            };
+            vec![(kinds.resolve("jobs")?.clone(), TargetName::new(&job)?)]
+        }
         [name] if !name.contains('/') => {
             find_by_name(&cluster, &kinds, &TargetName::new(name)?).await?
         }

@@ -47,7 +47,7 @@ pub(super) async fn find(cluster: &ClusterConnection, text: &str) -> CliResult<(
             "namespace {namespace} has no task, group or Job {text:?}"
         ))
         .with_code(CliExitCode::NotFound)
-        .hint("`stoa runs` lists what was submitted")
+        .hint("`stoa runs` lists what was submitted, including work of which only the history remains and which must be submitted again")
     })
 }
 

@@ -15,7 +15,8 @@ pub(in crate::command) struct RunSet {
     origins: Vec<RunOrigin>,
     /// The positions in `origins` of the attempts of each task.
     origins_by_uid: BTreeMap<String, Vec<u32>>,
-    /// They have no messages, so few are distinct.
+    /// Whether results keep their messages. Without them, few are distinct.
+    pub(super) keeps_messages: bool,
     results: Vec<RunResult>,
     runs: Vec<StoredRun>,
 }
@@ -158,15 +159,17 @@ impl RunSet {
     }
 
     fn intern_result(&mut self, result: &RunResult) -> u32 {
+        let message = result.message.as_ref().filter(|_| self.keeps_messages);
         let known = self.results.iter().position(|known| {
             known.state == result.state
                 && known.exit_code == result.exit_code
                 && known.reason == result.reason
+                && known.message.as_ref() == message
         });
         let position = known.unwrap_or(self.results.len());
         if known.is_none() {
             self.results.push(RunResult {
-                message: None,
+                message: message.cloned(),
                 ..result.clone()
             });
         }

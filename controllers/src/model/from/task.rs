@@ -13,6 +13,7 @@ use manifests::kinds::{self, AbilitySet, RestartPolicy};
 use manifests::lifecycle;
 use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::{ResourceList, Resources};
+use manifests::workload::INDEX_FAILURES_KEY;
 
 use super::disruption::preemption_cost;
 use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
@@ -326,6 +327,12 @@ struct CommonTaskParts {
     request_error: Option<String>,
 }
 
+/// A pilot holds no index when it is placed, so an annotation says whether it is for a retry.
+fn is_retry_pilot(task: &kinds::Task) -> bool {
+    let annotations = task.metadata.annotations.as_ref();
+    task.spec.pilot.is_some() && annotations.is_some_and(|all| all.contains_key(INDEX_FAILURES_KEY))
+}
+
 impl CommonTaskParts {
     /// Moves the parts out of the task. They must not depend on the varying fields of `listed.rs`.
     fn take(task: &mut kinds::Task) -> Self {
@@ -338,7 +345,8 @@ impl CommonTaskParts {
         let group = join_group(&key, &mut task.metadata, spec);
         let mut shape = shape(&key, spec, resources);
         keep_accepted(&mut shape, &key, task);
-        if let Some(gpus) = kinds::gpu::GpuDemand::of(task, &shape.resources) {
+        if let Some(mut gpus) = kinds::gpu::GpuDemand::of(task, &shape.resources) {
+            gpus.is_retry |= is_retry_pilot(task);
             shape.rules.get_or_insert_default().gpus = Some(gpus);
         }
         Self {

@@ -7,7 +7,9 @@ use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb
 use manifests::kinds::{API_VERSION, PilotSpec};
 use manifests::resources::Milli;
 use manifests::stored_bytes::FULL_ANNOTATION;
-use manifests::workload::{JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL, PilotStartFailures};
+use manifests::workload::{
+    INDEX_FAILURES_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL, PilotStartFailures,
+};
 use serde_json::{Value, json};
 
 use super::start_failures::blames_agents;
@@ -130,6 +132,7 @@ pub(super) fn create_pilot(
     spec: &JobSpec,
     template_hash: &str,
     node_affinity: Option<&Value>,
+    is_for_retry: bool,
     context: &SyncContext<'_>,
 ) -> TransactionOperation {
     let name = context.generate_name(&format!("{}-", job.name()));
@@ -143,6 +146,7 @@ pub(super) fn create_pilot(
         name: Some(name.clone()),
         namespace: job.metadata.namespace.clone(),
         labels: Some(labels),
+        annotations: is_for_retry.then(|| [(INDEX_FAILURES_KEY.to_owned(), "1".to_owned())].into()),
         owner_references: Some(vec![job.as_controller()]),
         finalizers: Some(vec![JOB_FINALIZER.to_owned()]),
         ..ObjectMeta::default()

@@ -2,7 +2,7 @@
 
 use manifests::kinds::{PilotRange, PilotSpec, PilotStatus, RunningIndex};
 use manifests::lifecycle::TaskState;
-use manifests::workload::IndexSet;
+use manifests::workload::{INDEX_FAILURES_KEY, IndexSet};
 use serde_json::{Value, json};
 
 use crate::endpoint_task::{CachedPilot, EndpointTask};
@@ -95,6 +95,11 @@ impl<'a> PilotDraft<'a> {
     pub(super) fn takes_ranges(&self) -> bool {
         let is_stopping = self.is_ending || self.is_killed || self.state() == TaskState::Killing;
         self.is_bound() && !is_stopping && !self.is_unreachable()
+    }
+
+    /// Whether the pilot was created for a retry, and so avoids the GPUs on which runs have failed.
+    pub(super) fn is_for_retry(&self) -> bool {
+        self.task.annotation(INDEX_FAILURES_KEY).is_some()
     }
 
     /// Whether the pilot holds no index.

@@ -42,6 +42,15 @@ const LIFETIME: SignedDuration = SignedDuration::from_secs(30);
 /// The same while other work waits.
 const CONTENDED_LIFETIME: SignedDuration = SignedDuration::from_secs(5);
 
+/// The numbers of indexes that wait for a pilot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FreeCounts {
+    /// Those that any pilot can run.
+    pub plain: usize,
+    /// Those that need a pilot which avoids failing GPUs.
+    pub retries: usize,
+}
+
 #[derive(Debug)]
 pub(super) struct RangePlanner<'a> {
     pub context: &'a SyncContext<'a>,
@@ -67,7 +76,7 @@ impl RangePlanner<'_> {
         pilots: &mut [PilotDraft<'_>],
         results: &mut IndexResults<'_>,
         free: &IndexSet,
-    ) -> usize {
+    ) -> FreeCounts {
         let pilot_count = pilots.iter().filter(|pilot| pilot.is_bound()).count();
         for pilot in selected(pilots) {
             self.end_if_due(pilot);
@@ -80,11 +89,42 @@ impl RangePlanner<'_> {
         }
 
         let is_throttled = self.throttle(pilots);
-        let left = self.hand_out(pilots, results, free, is_throttled);
-        if left == 0 {
+        let mut retries = IndexSet::default();
+        if self.template.has_gpus {
+            retries = results.retried().intersection(free);
+        }
+        let mut left = FreeCounts {
+            plain: 0,
+            retries: count_of(&retries),
+        };
+        if !is_throttled {
+            left.retries -= self.hand_out_retries(pilots, results, &retries);
+        }
+        left.plain = self.hand_out(pilots, results, &free.without(&retries), is_throttled);
+        // An idle pilot that may not run the remaining retries makes way for one that may.
+        if left.plain == 0 {
             self.share_or_end(pilots);
         }
         left
+    }
+
+    /// Gives one index to each idle pilot that was created for a retry. Returns their number.
+    fn hand_out_retries(
+        &self,
+        pilots: &mut [PilotDraft<'_>],
+        results: &IndexResults<'_>,
+        retries: &IndexSet,
+    ) -> usize {
+        let takers = selected(pilots)
+            .filter(|pilot| pilot.is_for_retry() && self.wants_range(pilot, 0, results));
+        let mut count = 0;
+        for (index, pilot) in retries.iter().zip(takers) {
+            let indexes = IndexSet::default().with(std::iter::once(index));
+            pilot.add_range(indexes, results.runs(index));
+            pilot.is_ending = true;
+            count += 1;
+        }
+        count
     }
 
     /// Returns when the first pilot that has indexes to give back will count as slow.

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use manifests::kinds::TaskStatus;
 use manifests::kinds::run_history::RunHistory;
 use manifests::kinds::run_table::{RunResult, RunRow};
-use manifests::lifecycle::{AGENT_LOST, AGENT_REBOOTED, TaskState};
+use manifests::lifecycle::{AGENT_LOST, AGENT_REBOOTED, SPEC_CHANGED, TaskState};
 use manifests::workload::IndexSet;
 
 use super::pilot::PilotDraft;
@@ -134,16 +134,13 @@ fn running_index(pilot: &PilotDraft<'_>) -> IndexSet {
 /// Returns the result with the eviction's reason, if the run has ended with its evicted pilot. The agent
 /// knows only that it was told to stop.
 fn with_eviction(result: &RunResult, pilot: &TaskStatus) -> Option<RunResult> {
-    if result.state != TaskState::Killed
-        || pilot.eviction.is_none()
-        || result.reason != pilot.reason
-    {
-        return None;
-    }
-    let (reason, message) = pilot.cause();
-    Some(RunResult {
-        reason: reason.map(str::to_owned),
-        message: message.map(str::to_owned),
+    let eviction = pilot.eviction.as_ref()?;
+    // The row may be reported before the pilot's own end.
+    let has_ended_with_pilot =
+        result.reason.as_deref() == Some(SPEC_CHANGED) || result.reason == pilot.reason;
+    (result.state == TaskState::Killed && has_ended_with_pilot).then(|| RunResult {
+        reason: Some(eviction.reason.clone()),
+        message: eviction.message.clone(),
         ..result.clone()
     })
 }

@@ -218,6 +218,11 @@ impl<'a> IndexResults<'a> {
         self.all.without(&taken)
     }
 
+    /// Returns the indexes that have failed and have attempts left.
+    pub(super) fn retried(&self) -> IndexSet {
+        self.failures.indexes()
+    }
+
     /// Returns when the next backoff ends.
     pub(super) fn next_retry(&self) -> Option<Timestamp> {
         Timestamp::from_second(self.backoff_ends.lowest()?).ok()

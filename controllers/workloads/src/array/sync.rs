@@ -14,7 +14,7 @@ use super::census::TaskCensus;
 use super::new_pilots::full_quota;
 use super::pacing::ArrayPacing;
 use super::pilot::PilotDraft;
-use super::ranges::RangePlanner;
+use super::ranges::{FreeCounts, RangePlanner};
 use super::recording::RowRecorder;
 use super::results::IndexResults;
 use super::template::PilotTemplate;
@@ -128,11 +128,11 @@ impl ArraySync<'_> {
         let outcome = self.outcome(deadline, is_cancelled);
         let is_over = has_finished || is_cancelled || outcome.is_some();
         let is_stopping = is_over || self.spec.suspend == Some(true);
-        let mut free_count = 0;
+        let mut free = FreeCounts::default();
         if is_stopping {
             self.stop_pilots(is_over);
         } else {
-            free_count = self.plan_ranges();
+            free = self.plan_ranges();
             let times = [deadline, self.recorder.results.next_retry()];
             times
                 .into_iter()
@@ -140,7 +140,7 @@ impl ArraySync<'_> {
                 .for_each(|at| self.plan.requeue(at));
         }
 
-        let created = self.scale(free_count, is_stopping);
+        let created = self.scale(free, is_stopping);
         history::write(
             self.job,
             &mut self.recorder,
@@ -330,7 +330,7 @@ impl ArraySync<'_> {
     }
 
     /// Returns the number of indexes that remain free.
-    fn plan_ranges(&mut self) -> usize {
+    fn plan_ranges(&mut self) -> FreeCounts {
         let now = self.context.now;
         let running = self.pilots.iter().filter_map(PilotDraft::running);
         let since = running.map(|running| {

@@ -1,9 +1,10 @@
 //! `PilotTemplate`: what an array's Job says about its pilots.
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use k8s_openapi::api::core::v1::{Taint, Toleration};
+use k8s_openapi::api::core::v1::{Container, Taint, Toleration};
 use manifests::accept::POOL_ANNOTATION;
 use manifests::kinds::gpu::GpuSelector;
+use manifests::resources::{GPUS, Milli, canonical};
 use manifests::selector::tolerates;
 use serde_json::json;
 
@@ -23,7 +24,9 @@ pub(super) struct PilotTemplate {
     pub hash: String,
     /// It is equal for the arrays of a namespace whose pilots wait for the same capacity.
     pub demand: String,
-    /// Whether an index would find what the one before it has left in a volume or a fetched file.
+    pub has_gpus: bool,
+    /// Whether an index would find what the one before it has left in a volume or a fetched file, or
+    /// would get its GPU although that may be broken.
     pub needs_pilot_per_index: bool,
     /// Whether an index that may have started must not simply start again. A pilot then holds one
     /// index at a time, so that its loss leaves only that one in doubt.
@@ -41,6 +44,7 @@ impl PilotTemplate {
         pod.active_deadline_seconds = None;
         let mut volumes = pod.volumes.iter().flatten();
         let has_empty_dir = volumes.any(|volume| volume.empty_dir.is_some());
+        let has_gpus = pod.containers.iter().any(requests_gpus);
         let tolerations = pod.tolerations.clone().unwrap_or_default();
         let resources = pod.containers.first().map(|container| &container.resources);
         let placement = json!([
@@ -71,7 +75,8 @@ impl PilotTemplate {
             job_uid: job.uid().to_owned(),
             hash: short_hash(text.as_bytes()),
             demand: format!("{}/{demand}", job.namespace()),
-            needs_pilot_per_index: has_empty_dir || has_uris,
+            has_gpus,
+            needs_pilot_per_index: has_empty_dir || has_uris || has_gpus,
             counts_disruptions: counts_disruptions(spec),
             bytes: text.len() + job_annotations.map(|(_, value)| value.len()).sum::<usize>(),
             tolerations,
@@ -104,4 +109,12 @@ impl PilotTemplate {
         let mut pools = cache.pools_of(&key);
         !pools.any(|pool| tolerates(&pool.spec.tolerations, taint))
     }
+}
+
+fn requests_gpus(container: &Container) -> bool {
+    let resources = container.resources.iter();
+    let lists = resources.flat_map(|own| own.limits.iter().chain(&own.requests));
+    lists.flatten().any(|(name, amount)| {
+        canonical(name) == GPUS && amount.0.parse::<Milli>().is_ok_and(|count| count.get() > 0)
+    })
 }

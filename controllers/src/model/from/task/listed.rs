@@ -7,7 +7,7 @@ use manifests::codec;
 use manifests::kinds::{Task, TaskStatus};
 use serde_json::Result;
 
-use super::{CommonTaskParts, hide_pod_owner};
+use super::{CommonTaskParts, hide_pod_owner, is_retry_pilot};
 use crate::model::from::topology::has_topology;
 use crate::model::{Cacheable, CachedTask};
 use crate::time::UnixMillis;
@@ -104,8 +104,8 @@ pub(crate) struct TaskListParser(ListDecoder<TaskInParts>);
 
 #[derive(Debug)]
 struct TaskInParts {
-    /// Whether `common` has an affinity from a topology annotation.
-    has_topology: bool,
+    /// Whether `common` holds only for the task from which it was taken.
+    has_own_shape: bool,
     common: CommonTaskParts,
     task: Task,
 }
@@ -117,8 +117,7 @@ impl TaskListParser {
 
     pub(crate) fn parse(&mut self, json: &[u8], now: UnixMillis) -> Result<CachedTask> {
         let parts = self.0.decode(utf8(json)?, TaskInParts::decode)?;
-        // With a topology, the shape depends on annotations, labels and uid.
-        if parts.has_topology || has_topology(&parts.task.metadata) {
+        if parts.has_own_shape || has_own_shape(&parts.task) {
             return Ok(CachedTask::parse(codec::from_slice(json)?, now));
         }
         Ok(CachedTask::from_parts(
@@ -129,11 +128,16 @@ impl TaskListParser {
     }
 }
 
+/// Whether the task's shape depends on its annotations, labels or uid.
+fn has_own_shape(task: &Task) -> bool {
+    has_topology(&task.metadata) || is_retry_pilot(task)
+}
+
 impl TaskInParts {
     fn decode(json: &str) -> Result<Self> {
         let mut task: Task = codec::from_str(json)?;
         Ok(Self {
-            has_topology: has_topology(&task.metadata),
+            has_own_shape: has_own_shape(&task),
             common: CommonTaskParts::take(&mut task),
             task,
         })

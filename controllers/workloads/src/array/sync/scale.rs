@@ -7,6 +7,7 @@ use super::{ArraySync, PILOTS_PER_PLAN_MAX};
 use crate::array::new_pilots::{
     ARRAY_PENDING_MIN, PilotCounts, create_pilot, node_affinity, task_quota,
 };
+use crate::array::ranges::FreeCounts;
 use crate::array::start_failures;
 use crate::controller::BATCH_MAX;
 use crate::job::completion::START_FAILED;
@@ -17,10 +18,10 @@ const QUOTA_POLL: SignedDuration = SignedDuration::from_secs(1);
 
 impl ArraySync<'_> {
     /// Writes all pilots. Returns the number of new ones.
-    pub(super) fn scale(&mut self, free_count: usize, is_stopping: bool) -> usize {
+    pub(super) fn scale(&mut self, free: FreeCounts, is_stopping: bool) -> usize {
         let bound = self.pilots.iter().filter(|pilot| pilot.is_bound()).count();
-        let wanted = free_count.min(self.parallelism().saturating_sub(bound));
-        let pending = self.release_surplus(wanted);
+        let wanted = (free.plain + free.retries).min(self.parallelism().saturating_sub(bound));
+        let pending = self.release_surplus(wanted, free.plain);
         self.write_pilots();
         if is_stopping {
             return 0;
@@ -42,12 +43,16 @@ impl ArraySync<'_> {
             .min(self.context.creates_max);
         let failures = self.progress.start_failures.as_ref();
         let affinity = failures.and_then(|failures| node_affinity(failures, self.context.cache));
-        for _ in 0..count {
+        let pilots = self.pilots.iter();
+        let for_retries = pilots.filter(|pilot| pilot.is_pending() && pilot.is_for_retry());
+        let unserved_retries = free.retries.saturating_sub(for_retries.count());
+        for position in 0..count {
             let creation = create_pilot(
                 self.job,
                 self.spec,
                 &self.template.hash,
                 affinity.as_ref(),
+                position < unserved_retries,
                 self.context,
             );
             self.plan.operations.push(creation);
@@ -66,8 +71,9 @@ impl ArraySync<'_> {
         }
     }
 
-    /// Releases the pending pilots that are stale, or more than `wanted`. Returns how many remain.
-    fn release_surplus(&mut self, wanted: usize) -> usize {
+    /// Releases the pending pilots that are stale, or more than `wanted`, of which `plain_left` need not
+    /// be for retries. Returns how many remain.
+    fn release_surplus(&mut self, wanted: usize, mut plain_left: usize) -> usize {
         let mut pending = Vec::from_iter(self.pilots.iter_mut().filter(|pilot| pilot.is_pending()));
         // The oldest are the first in the allocator's queue.
         pending.sort_by_key(|pilot| pilot.task.created());
@@ -75,8 +81,10 @@ impl ArraySync<'_> {
         let mut remaining = pending.len();
         let mut releases_left = BATCH_MAX;
         for pilot in pending {
-            if kept < wanted && pilot.cached.spec.template_hash == self.template.hash {
+            let is_current = pilot.cached.spec.template_hash == self.template.hash;
+            if kept < wanted && is_current && (pilot.is_for_retry() || plain_left > 0) {
                 kept += 1;
+                plain_left -= usize::from(!pilot.is_for_retry());
             } else if pilot.is_selected && releases_left > 0 {
                 pilot.release();
                 releases_left -= 1;
