@@ -268,6 +268,15 @@ pub(crate) fn reap_child(may_block: bool) -> io::Result<ChildWait> {
     }))
 }
 
+/// Returns the most memory that this process has had resident.
+pub(crate) fn own_peak_resident_bytes() -> u64 {
+    // SAFETY: the structure consists of integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the structure outlives the call, which cannot fail with these arguments.
+    unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) };
+    usage.ru_maxrss.unsigned_abs() << 10
+}
+
 fn check_result(result: libc::c_long) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());

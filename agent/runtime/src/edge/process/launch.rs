@@ -162,9 +162,8 @@ pub(super) fn exec_command(
             claim_terminal();
             program::exec_plan(plan, plan.argv0.as_ref())
         }
-        // The kernel has refused a fork.
-        Err(e) if e.kind() == ErrorKind::WouldBlock => return Err(fail_setup(error_pipe, &e)),
-        Err(e) => (NOT_EXECUTABLE, e.to_string()),
+        // An output file that cannot be opened, like a refused fork, may be the fault of this host.
+        Err(e) => return Err(fail_setup(error_pipe, &e)),
     };
     let _nobody_listens = error_pipe.write_all(message.as_bytes());
     Err(ExitCode::from(code))

@@ -41,7 +41,8 @@ struct MemoryCounters {
     oom_watch: Option<OomWatch>,
     events: Option<File>,
     usage: Option<File>,
-    /// cgroup v2 can reset it since Linux 6.12, and only for the descriptor that is written to.
+    /// cgroup v2 can reset it since Linux 6.12, and only for the descriptor that is written to. Before
+    /// that, it holds for the first index alone.
     peak: Option<File>,
     /// The usage at the last reset: mostly the page cache of earlier indexes.
     base_bytes: u64,
@@ -85,17 +86,16 @@ impl MemoryCounters {
             let mut paths = names.iter().map(|name| cgroup.join(name));
             paths.find_map(|path| options.open(path).ok())
         };
-        let mut counters = Self {
+        let peak_files = ["memory.peak", "memory.max_usage_in_bytes"];
+        Self {
             cgroup: cgroup.to_path_buf(),
             limit_bytes: spec.limits.memory_bytes,
             oom_watch: OomWatch::start(&spec.cgroups),
             events: open(["memory.events", "memory.oom_control"], false),
             usage: open(["memory.current", "memory.usage_in_bytes"], false),
-            peak: open(["memory.peak", "memory.max_usage_in_bytes"], true),
+            peak: open(peak_files, true).or_else(|| open(peak_files, false)),
             base_bytes: 0,
-        };
-        counters.reset_peak();
-        counters
+        }
     }
 
     fn measure(&mut self) -> IndexMeasurement {

@@ -52,14 +52,17 @@ pub(super) enum IndexEvent {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ProcessUsage {
     pub(super) cpu_us: u64,
-    /// The peak of the largest process.
+    /// The peak of the largest process, or 0 if that is too small to be known.
     pub(super) resident_bytes: u64,
 }
 
 impl ProcessUsage {
     pub(super) fn add(&mut self, child: &ReapedChild) {
         self.cpu_us += child.cpu_us;
-        self.resident_bytes = self.resident_bytes.max(child.resident_bytes);
+        // A child's peak starts at its parent's, and exec keeps it. Only one far above that is its own.
+        if child.resident_bytes > 2 * raw::own_peak_resident_bytes() {
+            self.resident_bytes = self.resident_bytes.max(child.resident_bytes);
+        }
     }
 }
 
