@@ -30,8 +30,8 @@ pub(crate) fn record_read(key: &[u8]) {
     });
 }
 
-/// While it lives, reads need no declaration. They concern only stored work that may give way, so
-/// they impose no order on the objects of a file.
+/// While it lives, reads need no declaration. They concern only stored work that may give way, or the
+/// data version, so they impose no order on the objects of a file.
 pub(crate) struct UnorderedReads;
 
 impl UnorderedReads {

@@ -109,15 +109,9 @@ fn every_kind_has_its_names_status_and_columns() {
                     .name,
                 "Age"
             );
-            assert!(
-                definition
-                    .spec
-                    .names
-                    .categories
-                    .as_ref()
-                    .unwrap()
-                    .contains(&"stoa".to_owned())
-            );
+            // One array can have a thousand chunks of rows, which would bury the other kinds.
+            let mut categories = definition.spec.names.categories.iter().flatten();
+            assert_eq!(categories.any(|name| name == "stoa"), kind != "RunHistory");
             let names = &definition.spec.names;
             format!(
                 "{} {} {}",

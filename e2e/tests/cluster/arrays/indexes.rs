@@ -40,7 +40,7 @@ async fn keep_many_results(cluster: &TestCluster) -> TestResult<()> {
     let script = "echo $JOB_COMPLETION_INDEX; [ $JOB_COMPLETION_INDEX != 700 ]";
     let (code, printed) = run(cluster, &["many", "--array=1-1200%2"], script).await?;
     assert_eq!(code, 1, "{printed}");
-    assert_eq!(printed.matches("many_").count(), 1, "{printed}");
+    assert_eq!(printed.matches("\nmany_").count(), 1, "{printed}");
     assert!(printed.contains("many_700"), "{printed}");
 
     expect_output(cluster, "get tasks,pods -l job-name=many -o name", "").await?;

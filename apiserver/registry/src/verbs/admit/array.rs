@@ -40,7 +40,7 @@ pub(super) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 
     let resource = &request.write.resource;
     // An earlier server knows no pilots, and would drop their fields.
-    if stored_version(request.staged.view()) < DataVersion::CURRENT {
+    if !are_servers_upgraded(request) {
         let text = "the servers are being upgraded, and arrays need the new release on all of them; \
             submit it again after the upgrade";
         return Err(resource.forbidden(&request.object, text));
@@ -57,6 +57,12 @@ pub(super) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 
     let task = first_pilot(request, namespace)?;
     try_pilot(request, &task).map_err(|refusal| refusal.with_path_prefix("spec.template"))
+}
+
+fn are_servers_upgraded(request: &AdmissionAttributes<'_>) -> bool {
+    #[cfg(test)]
+    let _reads = crate::testing::UnorderedReads::enter();
+    stored_version(request.staged.view()) >= DataVersion::CURRENT
 }
 
 /// Returns a pilot of the admitted array. It plans no write.

@@ -175,12 +175,16 @@ impl HistoryFixture {
 
     pub(super) fn names(&self, kind: &str) -> String {
         let all = self.cluster.list(kind);
-        Vec::from_iter(all.iter().map(|object| metadata::text(object, "name"))).join(" ")
+        let mut names = Vec::from_iter(all.iter().map(|object| metadata::text(object, "name")));
+        names.sort_unstable();
+        names.join(" ")
     }
 
     pub(super) fn histories(&self) -> Vec<RunHistory> {
-        let all = self.cluster.list("RunHistory").into_iter();
-        all.map(|history| serde_json::from_value(history).unwrap())
+        let mut all = self.cluster.list("RunHistory");
+        all.sort_by_key(|history| metadata::text(history, "name").to_owned());
+        all.into_iter()
+            .map(|history| serde_json::from_value(history).unwrap())
             .collect()
     }
 
