@@ -128,6 +128,21 @@ fn search(
     found
 }
 
+/// Removes the uids that a history of the namespace names.
+pub(crate) fn remove_named(view: &StoreView, namespace: &str, wanted: &mut BTreeSet<String>) {
+    let prefix = keys::object(GROUP, PLURAL, Some(namespace), "");
+    let mut all = Vec::from_iter(view.keys(&prefix));
+    all.sort_by_key(|(_, changed)| Reverse(*changed));
+    for (key, _) in &all {
+        if wanted.is_empty() {
+            break;
+        }
+        for uid in view.get(key).iter().flat_map(uids) {
+            wanted.remove(uid);
+        }
+    }
+}
+
 /// Returns a head, and whether it is an array's.
 fn read_head(view: &StoreView, namespace: &str, name: &str) -> Option<(HistoryHead, bool)> {
     let item = get(view, namespace, name)?;

@@ -24,7 +24,7 @@ use store::StoreView;
 use tokio::task::spawn_blocking;
 
 use super::resources::RequestInfo;
-use super::{agent_proxy, exec, sandbox_files};
+use super::{agent_proxy, exec, sandbox_files, saved_logs};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::{response, websocket};
@@ -92,14 +92,21 @@ async fn log(
     if source.is_pod && info.params.flag("previous") {
         query += "&previous=true";
     }
-    let (head, body) = call_agent(context, &info, source, "log", &query)
-        .await?
-        .into_parts();
-    if !head.status.is_success() {
-        let text = agent_proxy::error_text(body).await;
-        let code = head.status.as_u16();
-        return Err(agent_proxy::agent_failure(code, "log", &source.task, &text));
-    }
+    let opened = match call_agent(context, &info, source, "log", &query).await {
+        Ok(response) if response.status().is_success() => Ok(response),
+        Ok(response) => {
+            let code = response.status().as_u16();
+            let text = agent_proxy::error_text(response.into_body()).await;
+            Err(agent_proxy::agent_failure(code, "log", &source.task, &text))
+        }
+        Err(failure) => Err(failure),
+    };
+    let (head, body) = match opened {
+        Err(failure) if matches!(failure.code(), 404 | 503) => {
+            return saved_logs::respond_for_row(context, &info, source, failure);
+        }
+        opened => opened?.into_parts(),
+    };
 
     let guard = context.reauthorizer.register(info.grant);
     let mut response = response::text(200, Body::new(guard.wrap(body, |_| Bytes::new())));

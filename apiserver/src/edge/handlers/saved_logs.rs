@@ -2,15 +2,19 @@
 
 use axum::extract::Request;
 use axum::response::Response;
+use client::pipe::FRAMED_MEDIA_TYPE;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use manifests::kinds::run_table::RunSource;
 use manifests::wire::{ContainerLogTail, LogTail};
+use objects::metadata;
 use objects::params::Params;
 use objects::status::StatusError;
-use objects::{metadata, object};
 use registry::staged_txn::StagedTxn;
 use registry::task_fields::is_pod_task;
 use registry::write::WriteContext;
 use serde_json::Value;
 
+use super::resources::RequestInfo;
 use super::{agent_proxy, stoa_routes};
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
@@ -44,17 +48,54 @@ pub(super) fn find(
     task: &Value,
     params: &Params,
 ) -> Option<ContainerLogTail> {
-    let key = log_tails::key(
-        metadata::text(task, "namespace"),
-        metadata::text(task, "name"),
-    );
-    let tail: LogTail = object::decode_as(&context.store().view().get(&key)?.value)?;
-    if tail.uid != metadata::text(task, "uid")
+    let [namespace, name, uid] = ["namespace", "name", "uid"].map(|it| metadata::text(task, it));
+    let tail = log_tails::get(&context.store().view(), namespace, name, uid)?;
+    // No entry of a pilot's tail is the pilot's log.
+    if task["spec"]["pilot"].is_object()
         || u64::from(tail.attempt) != agent_proxy::attempt(task, params).ok()?
         || params.flag("previous") && is_pod_task(task)
     {
         return None;
     }
+    select_container(tail, params)
+}
+
+/// Responds to a request for a row's log with what is saved of it, or else with its agent's `failure`.
+pub(super) fn respond_for_row(
+    context: &ApiContext,
+    info: &RequestInfo,
+    source: &RunSource,
+    failure: StatusError,
+) -> Result<Response, StatusError> {
+    let params = &info.params;
+    let namespace = info.path.namespace.as_deref().unwrap_or_default();
+    let tail = log_tails::get(
+        &context.store().view(),
+        namespace,
+        &source.task,
+        &source.uid,
+    );
+    let is_previous = source.is_pod && params.flag("previous");
+    let Some(tail) = tail.filter(|tail| tail.attempt == source.attempt && !is_previous) else {
+        return Err(failure);
+    };
+    if source.is_pilot {
+        let body = log_tails::render_indexes(&tail, params, ambient::now())?;
+        return Ok(response::text(200, body));
+    }
+
+    let tail = select_container(tail, params).ok_or(failure)?;
+    let text = log_tails::render(&tail.lines.0, params, ambient::now())?;
+    if !params.flag("framed") {
+        return Ok(response::text(200, text));
+    }
+    let mut response = response::text(200, log_tails::framed(text, &tail));
+    let framed = HeaderValue::from_static(FRAMED_MEDIA_TYPE);
+    response.headers_mut().insert(CONTENT_TYPE, framed);
+    Ok(response)
+}
+
+fn select_container(tail: LogTail, params: &Params) -> Option<ContainerLogTail> {
     let name = params.other("container").unwrap_or_default();
     let mut all = tail.containers.into_iter();
     all.find(|one| name.is_empty() || one.name == name)

@@ -1,6 +1,9 @@
 //! Sends the ends of finished runs' logs to the servers, if the host belongs to an AgentGroup.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,13 +13,16 @@ use http::header::CONTENT_TYPE;
 use k8s_openapi::ByteString;
 use manifests::wire::{ContainerLogTail, LogTail};
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::journal::{JournalReader, JournaledRuns, PilotOutput};
+use runtime::edge::files::run::RunDir;
 use runtime::edge::process::follow::spec_or_default;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{LogReadOptions, LogStream};
+use super::pilot_log::PilotLog;
+use super::{LogReadOptions, LogSource, LogStream, is_pilot};
 use crate::edge::http::container;
 use crate::edge::sync::register::AgentRegistration;
 use crate::edge::sync::report;
@@ -105,9 +111,23 @@ impl LogTailUploader {
 /// Returns `None` if no container has a log.
 fn read_tail(data_dir: &AgentDataDir, report: &StatusReport) -> Option<LogTail> {
     let dir = data_dir.run(&report.id);
-    let sandbox = data_dir.sandbox(&report.id);
-    let default = container::resolve_name(&dir, None).ok()?;
-    let run = spec_or_default(&dir)
+    let containers = if is_pilot(&dir) {
+        read_index_runs(&dir)?
+    } else {
+        read_containers(&dir, &data_dir.sandbox(&report.id))?
+    };
+    (!containers.is_empty()).then(|| LogTail {
+        namespace: report.namespace.clone(),
+        name: report.name.clone(),
+        uid: report.id.uid().to_owned(),
+        attempt: report.id.attempt(),
+        containers,
+    })
+}
+
+fn read_containers(dir: &RunDir, sandbox: &Path) -> Option<Vec<ContainerLogTail>> {
+    let default = container::resolve_name(dir, None).ok()?;
+    let run = spec_or_default(dir)
         .ok()?
         .container_spec
         .unwrap_or_default();
@@ -117,28 +137,60 @@ fn read_tail(data_dir: &AgentDataDir, report: &StatusReport) -> Option<LogTail> 
         .chain(others.filter(|name| **name != default));
     let names: Vec<_> = names.take(LogTail::CONTAINERS_MAX).collect();
     let containers = names.iter().filter_map(|name| {
-        let (name, instance) = container::resolve_log(&dir, Some(name), false).ok()?;
+        let (name, instance) = container::resolve_log(dir, Some(name), false).ok()?;
         let options = LogReadOptions {
             instance,
-            tail_lines: Some(LINES_MAX),
-            timestamps: true,
-            ..LogReadOptions::default()
+            ..tail_options()
         };
-        let log = LogStream::open(&sandbox, dir.path(), &name, options).ok()?;
-        let (lines, is_cut) = log.read_end(LogTail::BYTES_MAX / names.len()).ok()?;
-        let count = lines.split_inclusive(|byte| *byte == b'\n').count();
-        Some(ContainerLogTail {
-            name,
-            lines: ByteString(lines),
-            whole: !is_cut && (count as u64) < LINES_MAX,
-        })
+        let log = LogStream::open(sandbox, dir.path(), &name, options).ok()?;
+        read_entry(name, log, LogTail::BYTES_MAX / names.len())
     });
-    let containers: Vec<_> = containers.collect();
-    (!containers.is_empty()).then(|| LogTail {
-        namespace: report.namespace.clone(),
-        name: report.name.clone(),
-        uid: report.id.uid().to_owned(),
-        attempt: report.id.attempt(),
-        containers,
+    Some(containers.collect())
+}
+
+/// Returns entries named `INDEX.RUN` for a pilot's latest failures, and then its latest successes.
+fn read_index_runs(dir: &RunDir) -> Option<Vec<ContainerLogTail>> {
+    // Unlike the other read, this changes nothing. The ends have been made durable for the report.
+    let ended = JournalReader::read_after_reboot(dir).ok()?.ended;
+    let successes = ended
+        .iter()
+        .filter(|it| it.killed.is_none() && it.exit.is_success());
+    let successes = BTreeSet::from_iter(successes.map(|it| it.id));
+    let mut runs = Vec::new();
+    let running = JournaledRuns::open(dir).ok()??.read(|run| runs.push(run));
+    runs.extend(running.ok()?);
+    runs.sort_by_key(|run| (successes.contains(&run.id), Reverse(run.ordinal)));
+    runs.truncate(LogTail::CONTAINERS_MAX);
+
+    let output = Arc::new(PilotOutput::new(dir));
+    output.length().ok()?;
+    // The failures are read last, so they get the bytes that the others leave.
+    let mut bytes_left = LogTail::BYTES_MAX;
+    let entries = runs.iter().enumerate().rev().filter_map(|(unread, run)| {
+        let log = PilotLog::of_run(output.clone(), *run, true, tail_options()).ok()?;
+        let log = LogStream::new(LogSource::Pilot(log), dir.clone(), tail_options()).ok()?;
+        let name = format!("{}.{}", run.id.index, run.id.run);
+        let entry = read_entry(name, log, bytes_left / (unread + 1))?;
+        bytes_left -= entry.lines.0.len();
+        Some(entry)
+    });
+    Some(entries.collect())
+}
+
+fn tail_options() -> LogReadOptions {
+    LogReadOptions {
+        tail_lines: Some(LINES_MAX),
+        timestamps: true,
+        ..LogReadOptions::default()
+    }
+}
+
+fn read_entry(name: String, log: LogStream, bytes_max: usize) -> Option<ContainerLogTail> {
+    let (lines, is_cut) = log.read_end(bytes_max).ok()?;
+    let count = lines.split_inclusive(|byte| *byte == b'\n').count();
+    Some(ContainerLogTail {
+        name,
+        lines: ByteString(lines),
+        whole: !is_cut && (count as u64) < LINES_MAX,
     })
 }
