@@ -5,6 +5,7 @@
 
 use std::io::{self, ErrorKind, PipeWriter, Read};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::process::ExitCode;
 
 use manifests::codec;
@@ -192,7 +193,10 @@ impl Launcher {
         let Ok((argv, environment)) = program::exec_strings(plan, plan.argv0.as_ref()) else {
             return Ok(None);
         };
-        let candidates = program::c_strings(program::candidates(plan).into_iter())?;
+        // A failed exec costs far more than a stat, and a submitter's `PATH` is long.
+        let files = program::candidates(plan).into_iter();
+        let first = files.filter(|file| Path::new(file).exists()).take(1);
+        let candidates = program::c_strings(first)?;
         let mut arguments = ExecArguments::new(&argv, &environment);
         if plan.script.is_some() && !plan.env.contains_key(script::launch::PID_VARIABLE) {
             arguments.add_pid_variable(script::launch::PID_VARIABLE);
