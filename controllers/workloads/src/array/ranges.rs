@@ -20,14 +20,15 @@ use crate::object::ApiObject;
 /// The work in one range. An index that takes longer is worth a round trip of its own.
 const RANGE_WORK: SignedDuration = SignedDuration::from_secs(1);
 
-/// A range shrinks below this fraction of [`RANGE_WORK`] only if less is left for each pilot.
-const RANGES_PER_WORK_MAX: usize = 8;
+/// The writes of a range cost as much CPU time as several short commands. If a second of work has this
+/// many indexes, a smaller range near the end would cost more than the idle time that it saves.
+const SHORT_RANGE_MIN: usize = 12;
 
 /// A pilot's report has the rows of a range.
 const RANGE_SIZE_MAX: usize = 1_000;
 
 /// A range is at most so many times the indexes that a pilot has ended, since the first may be untypical.
-const RANGE_GROWTH: usize = 8;
+const RANGE_GROWTH: usize = 32;
 
 /// A range closes when its last index starts. If that takes this long, the next range arrives in time.
 const ROUND_TRIP_MAX: SignedDuration = SignedDuration::from_millis(400);
@@ -271,11 +272,16 @@ impl RangePlanner<'_> {
         };
         let by_time =
             usize::try_from(RANGE_WORK.as_micros() / mean.as_micros().max(1)).unwrap_or(1);
-        // Near the end, smaller ranges would cost more in round trips than they save in idle time.
-        let worthwhile = by_time / RANGES_PER_WORK_MAX;
         let by_growth = RANGE_GROWTH * ended_per_pilot.max(pilot.recorded_rows as usize);
-        let by_share = share.max(worthwhile.min(2 * share));
-        by_time.min(by_growth).min(by_share).clamp(1, RANGE_SIZE_MAX)
+        let by_share = if by_time >= SHORT_RANGE_MIN {
+            share.max(SHORT_RANGE_MIN.min(by_time / 2))
+        } else {
+            share
+        };
+        by_time
+            .min(by_growth)
+            .min(by_share)
+            .clamp(1, RANGE_SIZE_MAX)
     }
 
     /// Nothing is free. Takes back work for the idle pilots, and ends them once none can come back.

@@ -39,7 +39,7 @@ impl<'a> ExecArguments<'a> {
 
     /// Adds a variable with the program's PID, which is not known before a vfork. Call it at most once.
     pub(crate) fn add_pid_variable(&mut self, name: &str) {
-        let bytes = name.bytes().chain([b'=']).chain([0; PID_BYTES_MAX]);
+        let bytes = name.bytes().chain(*b"=").chain([0; PID_BYTES_MAX]);
         self.pid_variable = bytes.map(Cell::new).collect();
         self.environment
             .insert(0, self.pid_variable.as_ptr().cast());
