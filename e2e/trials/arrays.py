@@ -41,14 +41,14 @@ SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
 JOURNAL_BOOT_OFFSET = 4
 SCRIPT = """#!/bin/bash
-trap 'exit 0' TERM
+trap 'exit 0' TERM; exec 3>&2 2>/dev/null
 i=$SLURM_ARRAY_TASK_ID; run=$i-$RANDOM-$RANDOM
 echo "start $run" >>ledger; echo "start $run"
 [ -z "$(ls -A "$SLURM_TMPDIR")" ] || echo "leftover $run" >>ledger
-[ $((i % 7)) != 0 ] || touch "$SLURM_TMPDIR/file" 2>/dev/null
+[ $((i % 7)) != 0 ] || touch "$SLURM_TMPDIR/file"
 if [ -e hurry ]; then :; elif [ $((i % 61)) = 5 ]; then sleep 2; else sleep 0.0$((i % 9 + 1)); fi
 [ $((i % 97)) != 3 ] || [ -e fixed ] || exit 3
-echo "end $run" >>ledger; echo "end $run" >&2
+echo "end $run" >>ledger; echo "end $run" >&3
 """
 
 
