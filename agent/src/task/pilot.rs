@@ -8,10 +8,10 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::kinds::run_table::{RunResult, RunRow, RunTable};
 use manifests::kinds::{PilotStatus, RunningIndex};
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, TaskState};
 use runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
-use runtime::{ExitCause, RunExit, StopReason};
+use runtime::{DowntimeCause, ExitCause, RunExit, StopReason, reinterpret_exit};
 use serde_json::{Value, json};
 
 /// What is known of a pilot's journal.
@@ -43,6 +43,18 @@ pub(super) struct RowContext<'a> {
     pub(super) has_fault: bool,
     /// The pilot's terminal status and the time of its end in Unix microseconds, once it has ended.
     pub(super) end: Option<(&'a TerminalStatus, i64)>,
+}
+
+impl RowContext<'_> {
+    /// Returns the shutdown that has ended the pilot, if one has. The init system may have signalled
+    /// its indexes before their supervisor, and such an index has not failed.
+    fn downtime(&self) -> DowntimeCause {
+        match self.end.and_then(|(fate, _)| fate.reason) {
+            Some(AGENT_REBOOTED) => DowntimeCause::Rebooted,
+            Some(AGENT_STOPPED) => DowntimeCause::Stopped,
+            Some(_) | None => DowntimeCause::Crashed,
+        }
+    }
 }
 
 impl PilotPosition {
@@ -91,8 +103,9 @@ impl PilotProgress {
     pub(super) fn patch(&self, context: RowContext<'_>) -> Value {
         let mut table = RunTable::default();
         for ended in &self.ended {
-            let mut status = ended.exit.terminal_status(ended.killed, context.tolerated);
-            let stop = ended.exit.effective_stop(ended.killed);
+            let exit = reinterpret_exit(ended.exit.clone(), context.downtime());
+            let mut status = exit.terminal_status(ended.killed, context.tolerated);
+            let stop = exit.effective_stop(ended.killed);
             // Only the agent knows which limit was exceeded.
             if matches!(stop, Some(StopReason::Evicted | StopReason::DiskLimit))
                 && let Some(failure) = context.failure

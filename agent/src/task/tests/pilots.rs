@@ -272,3 +272,26 @@ fn a_pilot_that_is_stopped_for_its_journal_says_that_rows_may_be_missing() {
     let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
     assert_eq!(batch[0].status["reason"], "JournalFailed");
 }
+
+#[test]
+fn an_index_that_a_shutdown_has_signalled_before_its_supervisor_has_not_failed() {
+    let lost = lost_exit(DowntimeCause::Rebooted, Some(STARTED), 9_000_000);
+    let mut fixture = ManagerFixture::recovered_pilot(Some(lost));
+    let cause = ExitCause::Signaled {
+        signal: 15,
+        out_of_memory: false,
+    };
+    let signalled = IndexExit {
+        id: run_of(0),
+        exit: RunExit { cause, ..exited(0) },
+        killed: None,
+        cpu_us: None,
+    };
+    let update = JournalUpdate {
+        ended: vec![signalled],
+        ..JournalUpdate::default()
+    };
+    fixture.note_pilot(RunNote::Journal(0, update));
+    fixture.show_recorded(20, 0, 0);
+    assert_eq!(fixture.store(21), "Killed @20 0 [0 AgentRebooted] None 0");
+}
