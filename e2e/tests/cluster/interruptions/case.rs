@@ -121,8 +121,14 @@ impl InterruptionCase {
             format!("tail /dev/zero; exit {code}")
         };
         let pid_file = self.pid_file.display();
+        // The parent of an index is its pilot's launcher.
+        let supervisor = if self.is_array() {
+            "`cut -d' ' -f4 /proc/$PPID/stat`"
+        } else {
+            "$PPID"
+        };
         format!(
-            "trap '{on_stop}' TERM; trap '{rest}' USR1; echo began; echo ${{$}} $PPID >{pid_file}; \
+            "trap '{on_stop}' TERM; trap '{rest}' USR1; echo began; echo ${{$}} {supervisor} >{pid_file}; \
              while :; do sleep 600 & wait; done"
         )
     }

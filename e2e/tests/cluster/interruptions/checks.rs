@@ -16,7 +16,7 @@ use super::stop::{self, StopMethod};
 /// A row of `stoa runs`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct PrintedRun {
+pub(super) struct PrintedRun {
     name: String,
     run: Option<u32>,
     state: TaskState,
@@ -77,9 +77,9 @@ pub(super) async fn all(
 }
 
 /// Returns the first run of each case, and fails if one has not ended.
-async fn first_runs(
+pub(super) async fn first_runs(
     cluster: &TestCluster,
-    cases: &[InterruptionCase],
+    cases: impl IntoIterator<Item = &InterruptionCase>,
 ) -> TestResult<Vec<PrintedRun>> {
     let text = cluster
         .stoa(&["runs", "-o", "jsonpath={.items}"])
@@ -95,7 +95,7 @@ async fn first_runs(
             .cloned()
             .ok_or_else(|| TestError::new(format!("{}: {run:?}", case.name)))
     };
-    cases.iter().map(first).collect()
+    cases.into_iter().map(first).collect()
 }
 
 async fn is_dependency_met(tasks: &Api<Task>, case: &InterruptionCase) -> TestResult<bool> {

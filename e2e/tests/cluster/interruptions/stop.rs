@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::case::{InterruptionCase, SignalReaction};
-use super::{TASKS, TIMEOUT};
+use super::{TASKS, TIMEOUT, checks};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StopMethod {
@@ -107,15 +107,16 @@ impl StopMethod {
         // While the agent is frozen, it neither reports an exit nor sends a signal.
         let agent = cluster.pid("a1")?.cast_signed();
         signal(agent, Signal::STOP);
-        let mut supervisors = Vec::new();
+        let mut ending = Vec::new();
         for case in cases.iter().filter(|case| case.has_exited()) {
             let (program, supervisor) = pids(case)?;
             signal(program, Signal::USR1);
-            supervisors.push(supervisor);
+            // A pilot waits for the agent to say that no index is left.
+            ending.push(if case.is_array() { program } else { supervisor });
         }
         // Each may wait a second for another run, and the agent must not stay frozen for the sum.
-        for supervisor in supervisors {
-            wait_for_exit(supervisor).await?;
+        for pid in ending {
+            wait_for_exit(pid).await?;
         }
         self.request(cluster, cases, &tasks).await?;
         signal(cluster.pid("a1")?.cast_signed(), Signal::CONT);
@@ -171,13 +172,11 @@ impl StopMethod {
             Self::Shutdown => {
                 signal(cluster.pid("a1")?.cast_signed(), Signal::CONT);
                 // An exit that the agent learns of during its shutdown may be the init system's work.
-                let is_exit_reported = |task: &Task| {
-                    let name = task.name_any();
-                    let mut exited = cases.iter().filter(|case| case.has_exited());
-                    let has_exited = exited.any(|case| name.contains(&case.name));
-                    !has_exited || task.status.iter().any(|status| status.state.is_terminal())
-                };
-                wait_for_tasks(cluster, cases, is_exit_reported).await?;
+                let exited = || cases.iter().filter(|case| case.has_exited());
+                wait::until("the reports of the exits", TIMEOUT, async || {
+                    checks::first_runs(cluster, exited()).await
+                })
+                .await?;
                 cluster.stop("a1").await?;
                 cluster.restart("a1")?;
             }
@@ -212,10 +211,14 @@ pub(super) async fn cancel(
 /// Does what an init system does after the agent is gone: SIGTERM to all, SIGKILL to the rest, a new boot id.
 async fn reboot(cluster: &mut TestCluster, cases: &[InterruptionCase]) -> TestResult<()> {
     cluster.kill("a1").await?;
-    for case in cases.iter().filter(|case| !case.has_exited()) {
+    for case in cases {
         let (program, supervisor) = pids(case)?;
-        signal(supervisor, Signal::TERM);
-        signal(program, Signal::TERM);
+        if !case.has_exited() || case.is_array() {
+            signal(supervisor, Signal::TERM);
+        }
+        if !case.has_exited() {
+            signal(program, Signal::TERM);
+        }
     }
     for case in cases
         .iter()
@@ -285,7 +288,7 @@ fn signal(pid: i32, signal: Signal) {
 }
 
 async fn wait_for_exit(pid: i32) -> TestResult<()> {
-    wait::until("the supervisor's exit", TIMEOUT, async || {
+    wait::until("the process's exit", TIMEOUT, async || {
         // A zombie has no executable.
         let is_alive = fs::read_link(format!("/proc/{pid}/exe")).is_ok();
         error::ensure(!is_alive, || format!("process {pid} runs"))
