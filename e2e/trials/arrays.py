@@ -233,6 +233,9 @@ class Round:
             sys.exit(f"the logs are not whole: {printed.stderr}")
         lines = defaultdict(list)
         for line in printed.stdout.splitlines():
+            # A run whose files do not fit on the disk fails, and its log says why.
+            if self.may_lose_output and "] stoa: cannot keep the files of this run: No space left" in line:
+                continue
             found = re.fullmatch(rf"\[\S*{self.name}_(\d+)\S*\] ((?:start|end) \1-\d+-\d+)", line)
             if not found:
                 sys.exit(f"this line does not belong to its index: {line}")
