@@ -27,6 +27,7 @@ use registry::staged_txn::StagedTxn;
 use registry::verbs::inventory::{self, restore};
 use registry::verbs::transaction;
 use registry::write::WriteContext;
+use registry::{data_version, migrations};
 use serde_json::Value;
 use store::{KeyChange, MemoryStore, StoreView, Txn, TxnOp, TxnOutcome};
 
@@ -68,6 +69,20 @@ pub enum MemoryRestoreWrite<'a> {
 }
 
 impl MemoryApiServer {
+    /// Records the current data version, as a new cluster does. Without it, the server behaves as
+    /// during an upgrade.
+    ///
+    /// # Errors
+    /// The failure of the write.
+    pub fn record_data_version(&mut self, now: Timestamp) -> Result<(), StatusError> {
+        let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
+            data_version::initialize(staged, migrations::current_record());
+            Ok(Vec::new())
+        };
+        self.write(&WriteRequest::internal(now, 0), &plan)?;
+        Ok(())
+    }
+
     /// Returns the store's revision.
     #[must_use]
     pub fn revision(&self) -> u64 {

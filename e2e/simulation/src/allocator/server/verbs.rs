@@ -35,6 +35,8 @@ impl VerbServer {
     pub(super) fn new() -> Self {
         static INITIAL: LazyLock<MemoryApiServer> = LazyLock::new(|| {
             let mut api = MemoryApiServer::default();
+            let recorded = api.record_data_version(timestamp(0));
+            recorded.expect("the store is empty");
             let kinds = Transaction::new(Vec::new(), definitions().collect());
             let created = api.commit(&User::controllers(), kinds, timestamp(0), 0);
             created.expect("the definitions are valid");
