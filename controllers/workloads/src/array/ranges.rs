@@ -250,6 +250,11 @@ impl RangePlanner<'_> {
         if !pilot.takes_ranges() {
             return false;
         }
+        // A pilot may have been bound to a host that is already down. If it were lost with an index,
+        // nobody could tell that the index had not started, so it would fail.
+        if self.template.counts_disruptions && pilot.state() != TaskState::Running {
+            return false;
+        }
         if round == 0 {
             return pilot.is_idle();
         }

@@ -196,6 +196,22 @@ fn a_lost_pilot_costs_an_attempt_only_if_the_policy_says_so() {
 }
 
 #[test]
+fn a_pilot_that_never_ran_fails_no_index() {
+    let mut cluster = SimulatedCluster::new(1, &on_disruption("Count"), SHORT);
+    cluster.delay_ms = 60_000;
+    cluster.run_for(1_000);
+    cluster.delay_ms = 10;
+    let pilot = cluster.pilots.values_mut().next().unwrap();
+    pilot.has_exited = true;
+    pilot.task["status"]["state"] = json!(TaskState::Lost);
+    cluster.fixture.put("tasks", pilot.task.clone());
+
+    cluster.finish();
+    assert_eq!(cluster.end_reason(), Some("CompletionsReached"));
+    assert_eq!(cluster.rows().len(), 1);
+}
+
+#[test]
 fn a_cancellation_does_not_wait_for_an_unreachable_pilot() {
     for what in ["all", "0-2"] {
         let mut cluster = array(3, LONG);

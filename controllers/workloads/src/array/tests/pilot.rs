@@ -84,6 +84,7 @@ impl SimulatedPilot {
         self.has_news |= has_ended || started.is_some();
         self.has_exited = self.running.is_none() && (self.is_killed || self.spec.is_ending);
         let is_urgent = self.has_exited
+            || self.reported_ms == 0
             || self.closed_serial != closed_before
             || (has_ended && (self.ended.len() == 1 || self.running.is_none()));
         if is_urgent || (self.has_news && now_ms >= self.reported_ms + REPORT_INTERVAL_MS) {
