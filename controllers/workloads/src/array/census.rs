@@ -16,6 +16,8 @@ pub(super) struct TaskCensus {
     pilots: BTreeMap<String, BTreeMap<String, Arc<EndpointTask>>>,
     /// The Tasks that wait for capacity, by the uid of their array. That of other Tasks is empty.
     waiting: KeyCounts,
+    /// The same Tasks, by their namespace.
+    waiting_in_namespace: KeyCounts,
     /// The pending pilots of each namespace, and those that have not ended.
     pending: KeyCounts,
     live: KeyCounts,
@@ -73,6 +75,7 @@ impl TaskCensus {
         let array = task.pilot.as_ref().map(|pilot| pilot.spec.job_uid.as_str());
         if task.awaits_capacity() {
             self.waiting.add(array.unwrap_or_default(), change);
+            self.waiting_in_namespace.add(task.namespace(), change);
         }
         if array.is_none() || task.status.state.is_terminal() {
             return;
@@ -127,6 +130,11 @@ impl TaskCensus {
     pub(super) fn do_others_wait(&self, job_uid: &str) -> bool {
         let mut waiting = self.waiting.0.keys();
         waiting.any(|array| array != job_uid) || !self.frameworks_wanting_offers.is_empty()
+    }
+
+    /// Whether other work of this array's namespace waits for capacity.
+    pub(super) fn do_others_wait_in(&self, namespace: &str, job_uid: &str) -> bool {
+        self.waiting_in_namespace.get(namespace) > self.waiting.get(job_uid)
     }
 
     /// Returns the number of a namespace's pending pilots, with those that are being created.

@@ -314,6 +314,19 @@ fn a_pilot_ends_within_seconds_only_if_others_wait() {
 }
 
 #[test]
+fn other_work_of_the_tenant_waits_behind_one_generation_of_pilots() {
+    let mut cluster = array(10_000, SHORT);
+    cluster.slots = 2;
+    cluster.run_for(1_000);
+    assert_eq!(cluster.pilots.len(), 2 + 16);
+
+    let other = json!({ "metadata": { "name": "other" }, "spec": {} });
+    cluster.fixture.put("tasks", other);
+    cluster.run_for(1_000);
+    assert_eq!(cluster.pilots.len(), 2 + 2);
+}
+
+#[test]
 fn an_empty_dir_needs_a_pilot_for_each_index() {
     let volumes = json!([{ "name": "v", "emptyDir": { "medium": "Memory" } }]);
     let spec = json!({ "parallelism": 2, "template": { "spec": { "volumes": volumes } } });

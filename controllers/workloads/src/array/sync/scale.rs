@@ -20,7 +20,13 @@ impl ArraySync<'_> {
     /// Writes all pilots. Returns the number of new ones.
     pub(super) fn scale(&mut self, free: FreeCounts, is_stopping: bool) -> usize {
         let bound = self.pilots.iter().filter(|pilot| pilot.is_bound()).count();
-        let wanted = (free.plain + free.retries).min(self.parallelism().saturating_sub(bound));
+        let mut wanted = (free.plain + free.retries).min(self.parallelism().saturating_sub(bound));
+        // The tenant's other work may be behind the pending pilots in one queue. In a small cluster it
+        // would wait for several generations of them, so only one generation stays.
+        let namespace = self.job.namespace();
+        if self.census.do_others_wait_in(namespace, self.job.uid()) {
+            wanted = wanted.min(bound.max(1));
+        }
         let pending = self.release_surplus(wanted, free.plain);
         self.write_pilots();
         if is_stopping {
