@@ -18,8 +18,9 @@ static RELEASES: AtomicU64 = AtomicU64::new(0);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A server is busy if it takes this much CPU time per interval: a tenth of a core.
-const BUSY_CPU_TIME: Duration = Duration::from_millis(50);
+/// A server is busy if it takes this much CPU time per interval: half of a core. Below that, it has
+/// CPU time to spare, and under a long load huge pages double its memory.
+const BUSY_CPU_TIME: Duration = Duration::from_millis(250);
 
 /// Each thread fills huge pages only in part, which would double a smaller heap.
 const LARGE_HEAP_KIB: u64 = 64 << 10;
