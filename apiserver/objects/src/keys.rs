@@ -44,6 +44,9 @@ pub fn for_object(resource: &ResourceDescriptor, namespace: Option<&str>, name: 
 /// The objects that can be created on a full disk, because they stop the client that fills it.
 pub const ESSENTIAL_PREFIXES: &[&[u8]] = &[b"/stoa.dev/revocations/", b"/stoa.dev/throttles/"];
 
+/// The objects that need not stay in memory. Rows only accumulate, and few are ever read again.
+pub const COLD_PREFIXES: &[&[u8]] = &[b"/stoa.dev/runhistories/"];
+
 /// The prefix of the keys that bind an agent's name to its public key.
 pub const AGENT_IDENTITIES: &[u8] = b"/agent-identities/";
 

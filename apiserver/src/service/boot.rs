@@ -387,6 +387,7 @@ pub(super) async fn store(
         tls,
         limits: store::StoreLimits {
             essential_prefixes: objects::keys::ESSENTIAL_PREFIXES,
+            cold_prefixes: objects::keys::COLD_PREFIXES,
             ..options.store_limits.clone()
         },
         faults: store::Faults::default(),

@@ -129,11 +129,12 @@ impl StopCause {
     /// Returns the budget and callbacks for in-memory values. An unreadable value on disk stops the
     /// replica. Values are dropped on the store's runtime, which allocated them, because the
     /// allocator frees memory on the allocating thread.
-    pub(crate) fn value_memory_policy(self: &Arc<Self>, bytes_max: u64) -> ValueMemoryPolicy {
+    pub(crate) fn value_memory_policy(self: &Arc<Self>, limits: &StoreLimits) -> ValueMemoryPolicy {
         let fault = Arc::clone(self);
         let engine = Handle::current();
         ValueMemoryPolicy {
-            bytes_max,
+            bytes_max: limits.resident_bytes,
+            cold_prefixes: limits.cold_prefixes,
             drop_freed: Arc::new(move |freed| drop(engine.spawn(drop_in_batches(freed)))),
             on_read_error: Arc::new(move |error| {
                 tracing::error!(%error, "cannot read a value; stopping this replica");

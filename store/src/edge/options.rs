@@ -82,6 +82,8 @@ pub struct StoreLimits {
     /// the files of checkpoints, which the page cache holds while there is memory to spare. Values
     /// that no checkpoint has yet stay in memory, whatever they take.
     pub resident_bytes: u64,
+    /// Values under these prefixes are seldom read. They leave memory as soon as a checkpoint has them.
+    pub cold_prefixes: &'static [&'static [u8]],
     /// Age after which a change may be forgotten, by the proposers' clocks.
     pub history_age_ms: u64,
     /// Interval between the leader's heartbeats.
@@ -128,6 +130,7 @@ impl Default for StoreLimits {
         Self {
             history_bytes: 48 << 20,
             resident_bytes: 64 << 20,
+            cold_prefixes: &[],
             history_age_ms: 5 * 60 * 1000,
             heartbeat_ms: 100,
             election_ms: (500, 1000),

@@ -222,7 +222,7 @@ impl StartingReplica {
         let process = ProcessNonce(identity::random() as u64);
         let acknowledged = self.confirm_membership(process).await?;
         let reserve = DiskReserve::new(&self.dir, self.limits.reserve_bytes, log.clone());
-        let held = fault.value_memory_policy(self.limits.resident_bytes);
+        let held = fault.value_memory_policy(&self.limits);
         let checkpointer = Checkpointer::in_dir(&self.dir, cluster_id, &self.faults, &held);
         let checkpointer = Arc::new(checkpointer.with_reserve(reserve));
         let image = self.load_image(&checkpointer, &log).await?;

@@ -211,8 +211,8 @@ impl GenerationStorage for StateDir {
             Some(manifest) => {
                 let dir = &self.dir;
                 let faults = &self.faults;
-                let max = self.value_files.bytes_max();
-                load::load(dir, &manifest, faults, max, |path| {
+                let policy = self.value_files.memory_policy();
+                load::load(dir, &manifest, faults, policy, |path| {
                     self.value_files.open(path)
                 })
                 .map(Some)

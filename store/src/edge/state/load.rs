@@ -37,6 +37,7 @@ type DeltaOverlay = BTreeMap<Bytes, Option<(ItemSlot, u128)>>;
 struct ValueLoader {
     resident: u64,
     resident_max: u64,
+    policy: ValueMemoryPolicy,
     /// The file that holds the other values. None: all values go into memory.
     file: Option<Arc<ValueFile>>,
 }
@@ -49,7 +50,7 @@ impl ValueLoader {
         let slot = ItemSlot::new(&item.key, &item.value, numbers);
         let resident = self.resident + slot.resident_bytes();
         match &self.file {
-            Some(file) if resident > self.resident_max => {
+            Some(file) if resident > self.resident_max || self.policy.is_cold(&item.key) => {
                 slot.evict(file, located.offset);
             }
             Some(_) | None => self.resident = resident,
@@ -69,7 +70,7 @@ pub(super) fn load(
     dir: &Path,
     manifest: &GenerationManifest,
     faults: &Faults,
-    bytes_max: u64,
+    policy: &ValueMemoryPolicy,
     values: impl Fn(&Path) -> std::io::Result<Arc<ValueFile>>,
 ) -> Result<StateImage, GenerationError> {
     let (base, deltas) = manifest
@@ -88,7 +89,8 @@ pub(super) fn load(
     let mut requests = None;
     let mut loader = ValueLoader {
         resident: 0,
-        resident_max: value_budget(bytes_max, manifest.header.items as usize),
+        resident_max: value_budget(policy.bytes_max, manifest.header.items as usize),
+        policy: policy.clone(),
         file: None,
     };
     for file in deltas.iter().rev() {
@@ -125,6 +127,7 @@ pub(crate) fn load_file(
     let mut loader = ValueLoader {
         resident: 0,
         resident_max: 0,
+        policy: ValueMemoryPolicy::on_disk(),
         file: Some(values),
     };
     let merged = merge(reader, DeltaOverlay::new(), &mut loader, &mut image.state);

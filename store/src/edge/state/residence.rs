@@ -27,6 +27,8 @@ const TEMPORARY_OWNER: u64 = u64::MAX;
 #[derive(Clone)]
 pub(crate) struct ValueMemoryPolicy {
     pub(crate) bytes_max: u64,
+    /// The keys whose values go to disk even within the budget.
+    pub(crate) cold_prefixes: &'static [&'static [u8]],
     pub(crate) on_read_error: OnValueReadError,
     /// Drops values that went to disk.
     pub(crate) drop_freed: Arc<dyn Fn(Vec<ResidentValue>) + Send + Sync>,
@@ -37,6 +39,7 @@ impl Default for ValueMemoryPolicy {
     fn default() -> Self {
         Self {
             bytes_max: u64::MAX,
+            cold_prefixes: &[],
             on_read_error: Arc::new(|_unread| {}),
             drop_freed: Arc::new(drop),
         }
@@ -50,6 +53,12 @@ impl ValueMemoryPolicy {
             bytes_max: 0,
             ..Self::default()
         }
+    }
+
+    pub(super) fn is_cold(&self, key: &[u8]) -> bool {
+        self.cold_prefixes
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
     }
 
     /// Opens a file that holds values only until a checkpoint has them.
@@ -110,8 +119,8 @@ impl GenerationValueFiles {
         self.owner
     }
 
-    pub(super) fn bytes_max(&self) -> u64 {
-        self.memory_policy.bytes_max
+    pub(super) fn memory_policy(&self) -> &ValueMemoryPolicy {
+        &self.memory_policy
     }
 
     pub(super) fn open(&self, path: &Path) -> io::Result<Arc<ValueFile>> {
@@ -148,6 +157,7 @@ impl GenerationValueFiles {
         let allowed = value_budget(self.memory_policy.bytes_max, image.state.view().len());
         for (n, (slot, offset)) in value_offsets(image.state.view(), changed).enumerate() {
             if (resident.bytes() > allowed
+                || self.memory_policy.is_cold(slot.key())
                 || slot.is_read_from(self.owner)
                 || slot.is_read_from(TEMPORARY_OWNER))
                 && let Some(value) = slot.evict(&file, offset)

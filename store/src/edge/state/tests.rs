@@ -442,6 +442,25 @@ fn a_file_in_use_is_not_truncated() {
 }
 
 #[test]
+fn cold_values_leave_memory_within_the_budget() {
+    let policy = ValueMemoryPolicy {
+        cold_prefixes: &[b"cold/"],
+        ..ValueMemoryPolicy::default()
+    };
+    let mut place = GenerationFixture::new();
+    place.state = StateDir::new(place.path(), CLUSTER, place.faults.clone(), policy);
+    place.put("cold/a", vec![1; 9_000]);
+    place.put("warm", vec![2; 100]);
+    place.write_full().unwrap();
+    assert_eq!(place.read_from("base.1"), 1);
+    place.assert_resident_within(1_000);
+
+    place.image = place.state.load().unwrap().unwrap();
+    assert_eq!(place.read_from("base.1"), 1);
+    place.assert_resident_within(1_000);
+}
+
+#[test]
 fn values_move_to_the_other_generation() {
     let mut place = GenerationFixture::with_budget(0);
     let held = ValueMemoryPolicy {
