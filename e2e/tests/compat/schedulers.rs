@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 const TIMEOUT: Duration = Duration::from_secs(600);
 const PACKAGE: &str = "manifests/framework/python";
 
-pub(crate) fn trials() -> [Trial; 7] {
+pub(crate) fn trials() -> [Trial; 8] {
     let own = Prerequisite::none();
     let pypi = Prerequisite::pypi();
     [
@@ -51,6 +51,9 @@ pub(crate) fn trials() -> [Trial; 7] {
                 host::run_test(async || python::is_alive_only_in_rounds(&bin.join("python")).await);
             },
         ),
+        pypi.trial("schedulers::the_python_executor_runs_functions", |bin| {
+            host::run_test(async || python::executor_runs_functions(&bin.join("python")).await);
+        }),
         own.trial("schedulers::the_work_queue_retries_elsewhere", |_| {
             host::run_test(work_queue)
         }),

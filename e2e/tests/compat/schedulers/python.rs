@@ -1,13 +1,13 @@
-//! The example `gang_trainer.py`, and how the Python driver ends.
+//! The example `gang_trainer.py`, how the Python driver ends, and the Python `Executor`.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects};
+use harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects};
 use serde_json::json;
 
-use super::{apply, framework, start, wait_for};
+use super::{PACKAGE, apply, framework, start, wait_for};
 
 /// Launches what waits, and does what the file in its argument says.
 const OBEDIENT: &str = "
@@ -66,6 +66,25 @@ pub(super) async fn trainer_resumes(python: &Path) -> TestResult<()> {
     }
     cluster.stoa(&["delete", "configmap/net"]).await?.ok()?;
     wait_for(&cluster, states, str::is_empty).await?;
+    cluster.finish();
+    Ok(())
+}
+
+pub(super) async fn executor_runs_functions(python: &Path) -> TestResult<()> {
+    let cluster = TestCluster::start(ClusterConfig::new(1, 2).resources("cpus=2;mem=4Gi")).await?;
+    // Only such a tenant can run without root, and reach an interpreter in a home directory.
+    let tenant = "create tenant lab --user=ann --security-level=privileged";
+    let tenant = Vec::from_iter(tenant.split(' '));
+    cluster.stoa(&tenant).await?.ok()?;
+    let export = ["auth", "kubeconfig", "ann", "-n", "lab"];
+    let kubeconfig = cluster.root().join("ann.kubeconfig");
+    fs::write(&kubeconfig, cluster.stoa(&export).await?.ok()?)?;
+
+    let env = [("KUBECONFIG", kubeconfig), ("STOA", host::stoa_binary()?)];
+    let package = host::repository_root().join(PACKAGE);
+    let args = ["-m", "tests.executor_in_cluster"];
+    let output = command::run(python, &args, &env, &package, "").await?;
+    output.ok()?;
     cluster.finish();
     Ok(())
 }

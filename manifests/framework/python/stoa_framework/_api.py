@@ -2,6 +2,7 @@
 import json
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from copy import copy
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ RETRY_DELAY = 0.3
 RELOAD_INTERVAL = 5
 # A watch on a frozen server looks like one without changes, until it fails to end after this time.
 WATCH_TIMEOUT = 10
+JSON = "application/json"
 LOOPBACK = "localhost,127.0.0.0/8,::1"
 
 
@@ -110,22 +112,30 @@ class Api:
                 stop.wait(RETRY_DELAY)
 
     def _lines(self, method: str, path: str, body: Json | None, timeout: float) -> Iterator[str]:
+        encoded = None if body is None else json.dumps(body, default=str).encode()
+        with self.open(method, path, encoded, timeout) as response:
+            yield from iter_resp_lines(response) if "&watch=true" in path else [response.data.decode()]
+
+    @contextmanager
+    def open(self, method: str, path: str, body: bytes | None, timeout: float, media_type: str = JSON) -> Iterator[Any]:
+        """Makes one attempt, and gives the response as a stream. A failure to read it is an `ApiError` too."""
         at = self._current
-        headers = {"Content-Type": "application/json", "Accept": "application/json", "User-Agent": "stoa-framework"}
+        headers = {"Content-Type": media_type, "Accept": JSON, "User-Agent": "stoa-framework"}
         headers.update((it["key"], it["value"].strip()) for it in self._config.auth_settings().values() if it["value"])
         try:
             # `ApiClient.call_api` has other arguments in each version of the client.
             response = self._clients[at].rest_client.pool_manager.request(
                 method,
                 self._servers[at] + path,
-                body=body and json.dumps(body, default=str),
+                body=body,
                 headers=headers,
                 timeout=urllib3.Timeout(connect=min(timeout, TIMEOUT), read=timeout),
                 retries=False,
                 preload_content=False,
             )
             if response.status < 300:
-                yield from iter_resp_lines(response) if "&watch=true" in path else [response.data.decode()]
+                with response:
+                    yield response
                 return
             text = response.data.decode(errors="replace")
             error = ApiError(response.status, json.loads(text) if text.startswith("{") else {"message": text})
