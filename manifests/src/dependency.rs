@@ -3,6 +3,9 @@
 //! A *dependant* has one condition for each *parent*. Until the dependant starts, the controllers keep
 //! it in step with the parent's current run. The dependant starts once all are true.
 
+#[doc(hidden)]
+pub mod indexes;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -14,10 +17,14 @@ use crate::condition::Condition;
 use crate::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use crate::lifecycle::{TaskState, is_outdated};
 use crate::names;
+use crate::workload::{AFTER_EACH_ANNOTATION, IndexSet};
 
 /// The maximum number of parents of one object. Each is a condition in its status.
 #[doc(hidden)]
 pub const PARENTS_MAX: usize = 256;
+
+/// The longest list of indexes in one entry. Its condition has it twice.
+const INDEX_LIST_BYTES_MAX: usize = 256;
 
 /// The finalizer that keeps a parent until its dependants have recorded its end.
 #[doc(hidden)]
@@ -29,7 +36,7 @@ pub const PARENT_FINALIZER: &str = "stoa.dev/dependants";
 pub const DEPENDS_ON_ANNOTATION: &str = "stoa.dev/depends-on";
 
 /// What must end before an object starts. Each entry is `task/NAME`, `taskgroup/NAME` or `job/NAME`.
-/// `NAME` alone is of the object's own kind.
+/// `NAME` alone is of the object's own kind. `job/NAME_7` and `job/NAME_[1,5-9]` are indexes of an array.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct After {
     /// These must succeed.
@@ -83,6 +90,8 @@ pub enum RequiredEnd {
 pub struct Dependency {
     /// The parent.
     pub parent: WorkRef,
+    /// The indexes of that Job on which it depends, unless it depends on the whole parent.
+    pub indexes: Option<IndexSet>,
     /// How it must end.
     pub required: RequiredEnd,
     /// Whether the dependency is met if the parent does not exist. A name in [`DEPENDS_ON_ANNOTATION`]
@@ -201,15 +210,23 @@ impl After {
         let lists = RequiredEnd::ALL.into_iter().zip(lists);
         let entries = lists.flat_map(|(required, list)| list.iter().map(move |it| (required, it)));
         entries
-            .filter_map(|(required, text)| Dependency::parse(text, own, required))
+            .filter_map(|(required, text)| Dependency::parse(text, own, required).ok())
             .collect()
     }
 }
 
-/// Returns the entries of an annotation that lists parents.
+/// Returns the entries of an annotation that lists parents. A comma between brackets separates indexes.
 #[doc(hidden)]
 pub fn annotation_entries(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|it| !it.is_empty())
+    let mut is_in_brackets = false;
+    let is_separator = move |character: char| {
+        if matches!(character, '[' | ']') {
+            is_in_brackets = character == '[';
+        }
+        character == ',' && !is_in_brackets
+    };
+    let entries = text.split(is_separator).map(str::trim);
+    entries.filter(|entry| !entry.is_empty())
 }
 
 /// Returns the dependencies of a Job with these annotations.
@@ -219,7 +236,7 @@ pub fn of_job(annotations: Option<&BTreeMap<String, String>>) -> Vec<Dependency>
     let listed = |key: &str, required| {
         let text = annotations.and_then(|all| all.get(key));
         let entries = annotation_entries(text.map_or("", String::as_str));
-        entries.filter_map(move |text| Dependency::parse(text, WorkKind::Job, required))
+        entries.filter_map(move |text| Dependency::parse(text, WorkKind::Job, required).ok())
     };
     let required = RequiredEnd::ALL.into_iter();
     let mut all: Vec<Dependency> = required
@@ -227,17 +244,44 @@ pub fn of_job(annotations: Option<&BTreeMap<String, String>>) -> Vec<Dependency>
         .collect();
     for mut one in listed(DEPENDS_ON_ANNOTATION, RequiredEnd::Success).take(PARENTS_MAX) {
         one.is_optional = true;
-        if one.parent.kind == WorkKind::Job && all.iter().all(|it| it.parent != one.parent) {
+        let is_job = one.parent.kind == WorkKind::Job && one.indexes.is_none();
+        if is_job && all.iter().all(|it| it.parent != one.parent) {
             all.push(one);
         }
     }
     all
 }
 
+/// Like [`of_job`], and also has the parents for which only the indexes of an array wait.
+#[must_use]
+#[doc(hidden)]
+pub fn all_of_job(annotations: Option<&BTreeMap<String, String>>) -> Vec<Dependency> {
+    let text = annotations.and_then(|all| all.get(AFTER_EACH_ANNOTATION));
+    let by_index = annotation_entries(text.map_or("", String::as_str))
+        .filter_map(|text| Dependency::parse(text, WorkKind::Job, RequiredEnd::Success).ok());
+    of_job(annotations).into_iter().chain(by_index).collect()
+}
+
 impl Dependency {
-    fn parse(text: &str, own: WorkKind, required: RequiredEnd) -> Option<Self> {
-        Some(Self {
-            parent: WorkRef::parse(text, own).ok()?,
+    /// Parses an entry of an object of the kind `own`.
+    ///
+    /// # Errors
+    /// Returns what is wrong with the text.
+    pub fn parse(text: &str, own: WorkKind, required: RequiredEnd) -> Result<Self, String> {
+        let (name, indexes) = indexes::split_indexes(text)
+            .ok_or("must have indexes after _, as in job/NAME_7 or job/NAME_[1,5-9]")?;
+        let parent = WorkRef::parse(name, own)?;
+        if indexes.is_some() && parent.kind != WorkKind::Job {
+            return Err("only an array has indexes: write job/NAME_7".to_owned());
+        }
+        if text.len() - name.len() > INDEX_LIST_BYTES_MAX {
+            return Err(format!(
+                "a list of indexes may have at most {INDEX_LIST_BYTES_MAX} characters; split it into several entries"
+            ));
+        }
+        Ok(Self {
+            parent,
+            indexes,
             required,
             is_optional: false,
         })
@@ -246,7 +290,13 @@ impl Dependency {
     /// Returns the type of its condition, such as `AfterSuccess:job/prepare`.
     #[must_use]
     pub fn condition_type(&self) -> String {
-        format!("{}{}", self.required.condition_prefix(), self.parent)
+        format!("{}{}", self.required.condition_prefix(), self.label())
+    }
+
+    /// Returns the parent with its indexes, such as `job/align_7`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        self.parent.with_indexes(self.indexes.as_ref())
     }
 
     /// Returns the state that a dependant's conditions record, or `None` if they have none yet.
@@ -371,6 +421,19 @@ mod tests {
         assert_eq!(parse("load").unwrap(), "job/load");
         assert_eq!(parse("TaskGroups/a.b").unwrap(), "taskgroup/a.b");
         for invalid in ["", "task/", "pod/a", "other/job/a", "Upper"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn an_entry_may_name_indexes_of_a_job() {
+        let entries = annotation_entries("a_7, job/a_[9,1-3],5");
+        let parse = |text| Dependency::parse(text, WorkKind::Job, RequiredEnd::Success);
+        let labels = entries.map(|text| parse(text).unwrap().label());
+        assert!(labels.eq(["job/a_7", "job/a_[1-3,9]", "job/5"]));
+
+        let long = format!("a_{}1", "1,".repeat(200));
+        for invalid in ["task/a_1", "a_", "a_[1", "a_1]", "a_x", "_1", &long] {
             assert!(parse(invalid).is_err(), "{invalid}");
         }
     }

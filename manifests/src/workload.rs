@@ -1,6 +1,7 @@
 //! How a workload's template becomes its Pods, ReplicaSets and Jobs. The controllers create them so,
 //! and the server recreates those that a restore has lost.
 
+mod after_each;
 mod array;
 mod array_progress;
 mod cancellation;
@@ -16,6 +17,10 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Resource, ResourceExt};
 
+pub use self::after_each::{
+    AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, IndexParent, IndexParentState,
+    blocking_cause,
+};
 pub use self::array::{ARRAY_MANAGER, is_array};
 pub use self::array_progress::{ArrayProgress, IndexGroup, PilotRangeRef, PilotStartFailures};
 pub use self::cancellation::JobCancellation;
@@ -27,6 +32,18 @@ use crate::selector::{matches_node, node_label, required_node_terms};
 
 /// The annotation whose every new value makes a Job run again what has failed.
 pub const RERUN_ANNOTATION: &str = "stoa.dev/rerun";
+
+/// The annotation of an array that limits a rerun to some indexes, such as `1,5-9`, whatever their state.
+/// The controller removes each once no pilot holds it from before, and only then starts it again.
+pub const RERUN_INDEXES_ANNOTATION: &str = "stoa.dev/rerun-indexes";
+
+/// Returns the indexes in a Job's [`RERUN_INDEXES_ANNOTATION`].
+#[must_use]
+pub fn rerun_indexes(job: &ObjectMeta) -> IndexSet {
+    let annotations = job.annotations.as_ref();
+    let text = annotations.and_then(|all| all.get(RERUN_INDEXES_ANNOTATION));
+    IndexSet::parse(text.map(String::as_str), i32::MAX)
+}
 
 /// The label with the hash of a Deployment's template.
 pub const HASH_LABEL: &str = "pod-template-hash";

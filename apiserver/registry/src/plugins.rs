@@ -4,6 +4,7 @@
 //! Plugins share the decoded object: [`DraftObject::typed`] for Kubernetes' kinds, and [`DraftObject::spec`]
 //! for Stoa's. Comparisons with the stored object use single fields (`field.rs`), so it is not decoded.
 
+pub(crate) mod after_each;
 pub mod agent;
 
 pub(crate) mod annotations;
@@ -63,14 +64,18 @@ pub(crate) mod storage;
 
 pub(crate) mod submitter;
 
+pub(crate) mod uploads;
+
 pub(crate) mod variables;
 
 pub(crate) mod workload;
 
+use manifests::data_version::DataVersion;
 use objects::status::StatusError;
 use objects::user::AGENTS;
 use serde_json::Value;
 
+use crate::data_version::stored_version;
 use crate::draft::DraftObject;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
@@ -91,6 +96,13 @@ pub(crate) struct AdmissionAttributes<'a> {
 impl<'a> AdmissionAttributes<'a> {
     fn namespace(&self) -> &'a str {
         self.write.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// Whether every server can read the forms of this release.
+    pub(crate) fn are_servers_upgraded(&self) -> bool {
+        #[cfg(test)]
+        let _reads = crate::testing::UnorderedReads::enter();
+        stored_version(self.staged.view()) >= DataVersion::CURRENT
     }
 
     fn forbidden(&self, text: &str) -> StatusError {

@@ -9,6 +9,7 @@ use manifests::codec;
 use manifests::dependency::{self, After, WorkKind, WorkRef};
 use manifests::kinds::{API_VERSION, Task, TaskGroup};
 use manifests::lifecycle::TaskState;
+use manifests::workload::AFTER_EACH_ANNOTATION;
 use serde_json::Value;
 
 use super::{Applied, ApplyAction, CONCURRENCY, dependencies, prepare, single};
@@ -32,7 +33,11 @@ pub(super) async fn parents_first(
     let mut edges = edges(&objects, &cluster.namespace);
     let steps: BTreeSet<usize> = edges.iter().flat_map(|it| [it.0, it.1]).collect();
     let steps: Vec<&ManifestObject> = steps.into_iter().map(|at| all[at]).collect();
-    if !any_exists(cluster, kinds, &steps).await {
+    // The server refuses an array whose parents by index do not exist yet.
+    let needs_parents = |step: &&ManifestObject| {
+        step.object["metadata"]["annotations"][AFTER_EACH_ANNOTATION].is_string()
+    };
+    if !steps.iter().any(needs_parents) && !any_exists(cluster, kinds, &steps).await {
         return stages;
     }
     edges.extend(rollout_edges(&objects));
@@ -115,7 +120,7 @@ fn parents(object: &Value, kind: WorkKind) -> Vec<WorkRef> {
     let all = match kind {
         WorkKind::Job => {
             let annotations = codec::from_value(&object["metadata"]["annotations"]).ok();
-            dependency::of_job(annotations.as_ref())
+            dependency::all_of_job(annotations.as_ref())
         }
         WorkKind::Task | WorkKind::TaskGroup => {
             let after = codec::from_value::<After>(&object["spec"]["after"]);

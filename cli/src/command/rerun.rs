@@ -1,7 +1,9 @@
-//! `stoa rerun`: runs again what has failed. It changes the object in place, so the dependants that
-//! wait for it go on when it succeeds.
+//! `stoa rerun`: runs again what has failed, or what is named. It changes the object in place, so the
+//! dependants that wait for it go on when it succeeds.
 
+mod array;
 mod changes;
+mod later_steps;
 mod submission;
 
 use k8s_openapi::api::batch::v1::Job;
@@ -14,7 +16,7 @@ use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
 use self::submission::SubmissionChanges;
-use super::run::{check_template, is_interactive, set_submission};
+use super::run::{SentFiles, check_template, is_interactive, set_submission};
 use super::work;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
@@ -24,10 +26,12 @@ use crate::final_state::{FinalResult, StatusFinality, finality};
 use crate::header::ObjectIdentity;
 use crate::{ambient, output};
 
+const FIELD_MANAGER: (&str, &str) = ("fieldManager", "stoa-run");
+
 /// Flags of `rerun`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Tasks, groups, arrays or other Jobs: NAME or KIND/NAME
+    /// Tasks, groups, arrays or other Jobs: NAME or KIND/NAME. NAME_7 and NAME_1,5-9 are indexes, also of the steps with --after-each
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
     #[command(flatten)]
@@ -38,33 +42,56 @@ pub(crate) struct Args {
 
 /// Runs `rerun`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let changes = RerunChanges::new(args.changes, ambient::now())?;
+    let files = args
+        .changes
+        .send
+        .as_deref()
+        .map(SentFiles::list)
+        .transpose()?;
+    let mut changes = RerunChanges::new(args.changes, ambient::now())?;
     let cluster = args.connect.or(outer).cluster().await?;
+    if let Some(files) = files {
+        changes.files = Some(Box::pin(files.send(&cluster)).await?);
+    }
     let mut failure = PartialFailure::default();
     for name in &args.names {
-        failure.check(rerun(&cluster, name, &changes).await);
+        failure.check(Box::pin(rerun(&cluster, name, &changes)).await);
     }
-    failure.result()
+    failure.result()?;
+    if changes.files.is_some() {
+        output::note("any step that follows by --after keeps the files that it was submitted with");
+    }
+    Ok(())
 }
 
-async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) -> CliResult {
-    if let (array, Some(_)) = work::split_indexes(name)? {
-        let hint = format!("`stoa rerun {array}` runs all its failed and cancelled indexes");
-        return Err(CliError::usage(format!("{name}: single indexes cannot be rerun")).hint(hint));
-    }
+async fn rerun(cluster: &ClusterConnection, text: &str, changes: &RerunChanges) -> CliResult {
+    let (name, named) = work::split_indexes(text)?;
     let (work, object) = work::find(cluster, name).await?;
     if work.kind == WorkKind::Task {
         work::refuse_pilot(&decode(&object)?, "rerun")?;
     }
     let indexes = failed_indexes(&object);
-    // The failed indexes of a Job need not wait for the others.
-    if indexes.is_none() {
-        require_failure(&work, &object)?;
+    let mut has_succeeded = false;
+    if let Some(named) = &named {
+        work::require_indexes(&work, &object, named)?;
+    } else if indexes.is_none() {
+        // The failed indexes of a Job need not wait for the others.
+        has_succeeded = require_end(&work, &object)?;
     }
-    let mut of_submission = changes.of_submission();
-    if let Some(export) = &changes.export {
-        of_submission.variables = Some(submission::seal_variables(cluster, export, &object).await?);
+    if work.kind == WorkKind::Job {
+        let job: Job = decode(&object)?;
+        if is_array(&job) {
+            return Box::pin(array::rerun(cluster, &job, named.as_ref(), changes)).await;
+        }
     }
+    if named.is_some() {
+        let error = CliError::usage(format!(
+            "{work} is no array, so no index can be rerun alone"
+        ));
+        return Err(error.hint(format!("`stoa rerun {work}` runs all that has failed")));
+    }
+
+    let of_submission = submission_changes(cluster, &object, changes).await?;
     let patch = match work.kind {
         WorkKind::Task => task_patch(decode(&object)?, changes, &of_submission),
         WorkKind::TaskGroup => group_patch(decode(&object)?, changes, &of_submission),
@@ -72,19 +99,35 @@ async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) 
     };
     let mut patch = patch.map_err(|problem| CliError::new(problem).at(&work.to_string()))?;
     patch["metadata"]["uid"] = json!(ObjectIdentity::of(&object).uid);
-    // The server checks the template of an array itself.
-    if work.kind == WorkKind::Job && changes.has_any() && !is_array(&decode(&object)?) {
+    if work.kind == WorkKind::Job && changes.has_any() {
         check_template(cluster, &patch["spec"]["template"]).await?;
     }
-    let path = with_query(
-        &work::object_path(cluster, &work),
-        &[("fieldManager", "stoa-run")],
-    );
-    cluster
-        .write(CliRequest::patch(path, MERGE_PATCH, &patch))
-        .await?;
+    send_patch(cluster, &work, &patch).await?;
+
     let which = indexes.map(|list| format!(": indexes {list}"));
-    output::line(&format!("{work} runs again{}", which.unwrap_or_default()))
+    output::line(&format!("{work} runs again{}", which.unwrap_or_default()))?;
+    if has_succeeded {
+        Box::pin(later_steps::note_outdated(cluster, &[(work, None)])).await;
+    }
+    Ok(())
+}
+
+async fn submission_changes<'a>(
+    cluster: &ClusterConnection,
+    object: &Value,
+    changes: &'a RerunChanges,
+) -> CliResult<SubmissionChanges<'a>> {
+    let mut of_submission = changes.of_submission();
+    if let Some(export) = &changes.export {
+        of_submission.variables = Some(submission::seal_variables(cluster, export, object).await?);
+    }
+    Ok(of_submission)
+}
+
+async fn send_patch(cluster: &ClusterConnection, work: &WorkRef, patch: &Value) -> CliResult {
+    let path = with_query(&work::object_path(cluster, work), &[FIELD_MANAGER]);
+    let request = CliRequest::patch(path, MERGE_PATCH, patch);
+    cluster.write(request).await.map(drop)
 }
 
 fn failed_indexes(object: &Value) -> Option<&str> {
@@ -93,12 +136,22 @@ fn failed_indexes(object: &Value) -> Option<&str> {
         .filter(|list| !list.is_empty())
 }
 
-fn require_failure(work: &WorkRef, object: &Value) -> CliResult {
+/// Fails unless the work has ended, and can run again as a whole. Returns whether it has succeeded.
+fn require_end(work: &WorkRef, object: &Value) -> CliResult<bool> {
     let error = |state: &str| CliError::new(format!("{work} {state}"));
     match finality(object["kind"].as_str().unwrap_or_default(), object) {
-        StatusFinality::Final(FinalResult::Failed(_), _) => Ok(()),
+        StatusFinality::Final(FinalResult::Failed(_), _) => Ok(false),
+        StatusFinality::Final(FinalResult::Succeeded, _) if work.kind != WorkKind::Job => Ok(true),
+        // The name of a Job stands for its failures, so repeating the command redoes no success.
         StatusFinality::Final(FinalResult::Succeeded, _) => {
-            Err(error("has succeeded").hint("to run it again, delete it and submit it again"))
+            let job: Job = decode(object)?;
+            let hint = match work::succeeded_indexes(&job).iter().next() {
+                Some(first) if is_array(&job) => {
+                    format!("name the indexes to redo, e.g. {}_{first}", work.name)
+                }
+                Some(_) | None => "to run it again, delete it and submit it again".to_owned(),
+            };
+            Err(error("has succeeded").hint(hint))
         }
         StatusFinality::Final(FinalResult::Blocked(unmet), _) => {
             Err(error(&unmet.to_string())
@@ -166,15 +219,13 @@ fn job_patch(
     of_submission: &SubmissionChanges<'_>,
 ) -> Result<Value, String> {
     let mut stored = submission::of_job(&job);
-    let has_script = stored
-        .as_ref()
-        .is_some_and(|stored| stored.script.is_some());
     of_submission.apply(&mut stored)?;
-    if let Some(changed) = stored {
-        set_submission(&mut job, *changed);
+    if let Some(changed) = &stored {
+        set_submission(&mut job, (**changed).clone());
     }
     let mut spec = job.spec.unwrap_or_default();
-    changes.apply_to_job(&mut spec, has_script)?;
+    let script = stored.as_ref().and_then(|stored| stored.script.as_ref());
+    changes.apply_to_job(&mut spec, script.map(|script| script.text.as_str()))?;
     let spec =
         json!({"template": spec.template, "activeDeadlineSeconds": spec.active_deadline_seconds});
     let variables = job

@@ -15,11 +15,13 @@ use manifests::codec;
 use manifests::dependency::{self, Dependency, RequiredEnd, WorkKind, WorkRef};
 use manifests::kinds::{Task, TaskGroup};
 use manifests::lifecycle::is_outdated;
+use manifests::workload::IndexSet;
 use serde_json::Value;
 use why::UnmetDependency;
 
+use super::success;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
-use crate::final_state::{FinalResult, StatusFinality, finality};
+use crate::final_state::FinalResult;
 use crate::header::object_meta;
 
 /// The interval between two checks. A watch is not enough: if the rerun fails before the conditions
@@ -69,7 +71,7 @@ pub(crate) async fn stays_blocked(
     work: &WorkRef,
 ) -> bool {
     loop {
-        match StepState::read(cluster, namespace, work).await {
+        match StepState::read(cluster, namespace, work, None).await {
             Ok(StepState::Blocked(unmet)) => {
                 if is_never_met(cluster, namespace, &unmet).await {
                     return true;
@@ -89,13 +91,18 @@ pub(crate) async fn is_never_met(
     namespace: &str,
     unmet: &UnmetDependency,
 ) -> bool {
+    // Another array of that name would say nothing about it.
+    if unmet.is_parent_deleted() {
+        return true;
+    }
     let mut stack = vec![recorded_link(unmet)];
     let mut visited = BTreeSet::new();
-    while let Some((step, link)) = stack.pop() {
-        if !visited.insert((step.clone(), link)) {
+    while let Some((step, indexes, link)) = stack.pop() {
+        let indexes = indexes.as_ref();
+        if !visited.insert((step.with_indexes(indexes), link)) {
             continue;
         }
-        let Ok(state) = StepState::read(cluster, namespace, &step).await else {
+        let Ok(state) = StepState::read(cluster, namespace, &step, indexes).await else {
             return false;
         };
         match state {
@@ -106,8 +113,14 @@ pub(crate) async fn is_never_met(
             StepState::Succeeded(_) if link == Link::NeverFails => return true,
             StepState::Succeeded(mut parents) => {
                 parents.retain(|dependency| dependency.required == RequiredEnd::Success);
-                stack.extend(parents.into_iter().map(|used| (used.parent, Link::Used)));
+                parents.retain(|dependency| dependency.indexes.is_none());
+                stack.extend(
+                    parents
+                        .into_iter()
+                        .map(|used| (used.parent, None, Link::Used)),
+                );
             }
+            StepState::Blocked(unmet) if unmet.is_parent_deleted() => return true,
             StepState::Blocked(unmet) => stack.push(recorded_link(&unmet)),
             StepState::Missing | StepState::Failed | StepState::Open => {}
         }
@@ -115,13 +128,13 @@ pub(crate) async fn is_never_met(
     false
 }
 
-fn recorded_link(unmet: &UnmetDependency) -> (WorkRef, Link) {
+fn recorded_link(unmet: &UnmetDependency) -> (WorkRef, Option<IndexSet>, Link) {
     let link = if unmet.is_unneeded() {
         Link::NeverFails
     } else {
         Link::NeverSucceeds
     };
-    (unmet.parent.clone(), link)
+    (unmet.parent.clone(), unmet.indexes.clone(), link)
 }
 
 impl StepState {
@@ -129,13 +142,14 @@ impl StepState {
         cluster: &ClusterConnection,
         namespace: &str,
         step: &WorkRef,
+        indexes: Option<&IndexSet>,
     ) -> Result<Self, ApiRequestError> {
         let (group, plural) = step.kind.resource();
         let namespace = path_segment(namespace);
         let name = &step.name;
         let path = format!("/apis/{group}/v1/namespaces/{namespace}/{plural}/{name}");
         match cluster.send(CliRequest::get(path)).await {
-            Ok(response) => Ok(Self::of(step.kind, &response.value)),
+            Ok(response) => Ok(Self::of(step.kind, &response.value, indexes)),
             Err(error) if error.is_not_found() => Ok(Self::Missing),
             Err(ApiRequestError::Status(status)) if matches!(status.code, 401 | 403) => {
                 Ok(Self::Forbidden)
@@ -144,15 +158,15 @@ impl StepState {
         }
     }
 
-    fn of(kind: WorkKind, object: &Value) -> Self {
+    fn of(kind: WorkKind, object: &Value, indexes: Option<&IndexSet>) -> Self {
         if object_meta(object).deletion_timestamp.is_some() {
             return Self::Missing;
         }
-        match finality(object["kind"].as_str().unwrap_or_default(), object) {
-            StatusFinality::Open | StatusFinality::Stale => Self::Open,
-            StatusFinality::Final(FinalResult::Blocked(unmet), _) => Self::Blocked(unmet),
-            StatusFinality::Final(FinalResult::Failed(_), _) => Self::Failed,
-            StatusFinality::Final(FinalResult::Succeeded, _) => Self::of_success(kind, object),
+        match success::result(object["kind"].as_str().unwrap_or_default(), object, indexes) {
+            None => Self::Open,
+            Some(FinalResult::Blocked(unmet)) => Self::Blocked(unmet),
+            Some(FinalResult::Failed(_)) => Self::Failed,
+            Some(FinalResult::Succeeded) => Self::of_success(kind, object),
         }
     }
 

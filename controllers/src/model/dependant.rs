@@ -4,9 +4,11 @@
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::condition::Condition;
+use manifests::dependency::indexes::EndedIndexes;
 use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, group_result};
 use manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
+use manifests::workload::{IndexParent, IndexParentState, blocking_cause};
 
 use super::{Cacheable, CachedGroup, CachedMeta, HasMeta, ObjectKey, from};
 use crate::time::UnixMillis;
@@ -142,6 +144,11 @@ pub struct CachedJob {
     pub meta: CachedMeta,
     /// Whether it has succeeded, once it has ended.
     pub(crate) has_succeeded: Option<bool>,
+    pub(crate) ended_indexes: EndedIndexes,
+    /// The names of the parents in `stoa.dev/after-each` whose end it has yet to record.
+    pub(crate) open_index_parents: Vec<String>,
+    /// Why an array can no longer succeed, if one of those parents is the reason.
+    pub(crate) blocking_cause: Option<String>,
     pub(crate) dependant: Option<Box<Dependant>>,
 }
 
@@ -171,10 +178,26 @@ impl Cacheable for CachedJob {
         let is_ahead = !has_started && has_succeeded.is_none();
         let next_run = is_ahead.then(|| NextRunCause::of_spec(&job.metadata));
         let dependencies = dependency::of_job(job.metadata.annotations.as_ref());
+
+        let mut open_index_parents = Vec::new();
+        let mut cause = None;
+        if has_succeeded.is_none() {
+            for parent in IndexParent::all_of(&job.metadata) {
+                match parent.recorded(&conditions) {
+                    None | Some((IndexParentState::Waiting, _)) => {
+                        open_index_parents.push(parent.job.name);
+                    }
+                    Some((_, condition)) => cause = cause.or(blocking_cause(condition)),
+                }
+            }
+        }
         Self {
             key: from::key(&job.metadata),
             meta: from::meta(&job.metadata),
             has_succeeded,
+            ended_indexes: EndedIndexes::of(job.status.as_ref()),
+            open_index_parents,
+            blocking_cause: cause.map(str::to_owned),
             dependant: Dependant::new(dependencies, &conditions, next_run),
         }
     }

@@ -12,6 +12,7 @@ pub(super) mod work;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::dependency::{PARENT_FINALIZER, WorkKind};
+use manifests::workload::IndexSet;
 use serde_json::json;
 
 use self::ancestors::AncestorIndex;
@@ -40,6 +41,8 @@ struct ParentEdges {
     all: BTreeSet<WorkKey>,
     /// Those that have recorded no end of it.
     waiting: BTreeSet<WorkKey>,
+    /// Those that name indexes of it, with the indexes of each entry.
+    of_indexes: BTreeMap<WorkKey, Vec<IndexSet>>,
 }
 
 impl Reconciler for DependencyReconciler {
@@ -61,8 +64,21 @@ impl Reconciler for DependencyReconciler {
             self.debounce.forget(&key);
         }
         let is_parent = self.dependants.contains_key(&key);
-        if is_parent && WorkProgress::of(old) != WorkProgress::of(new) {
+        let has_other_cause =
+            old.and_then(Work::blocking_cause) != new.and_then(Work::blocking_cause);
+        if is_parent && (has_other_cause || WorkProgress::of(old) != WorkProgress::of(new)) {
             self.mark_dependants(&key);
+        }
+        if let Some(edges) = self.dependants.get(&key) {
+            let has_changed = |indexes: &IndexSet| {
+                WorkProgress::of_indexes(old, Some(indexes))
+                    != WorkProgress::of_indexes(new, Some(indexes))
+            };
+            for (dependant, entries) in &edges.of_indexes {
+                if entries.iter().any(has_changed) {
+                    self.work_queue.mark(dependant.clone());
+                }
+            }
         }
         let is_involved = |work: Work<'_>| work.dependant().is_some() || has_finalizer(work);
         if is_parent || new.is_some_and(is_involved) {
@@ -127,20 +143,42 @@ impl DependencyReconciler {
         }
         let key = work.key();
         let parents: Vec<WorkProgress> = (dependant.dependencies.iter())
-            .map(|dependency| self.ancestors.progress(cache, &work.parent_key(dependency)))
+            .map(|dependency| {
+                let parent = work.parent_key(dependency);
+                let indexes = dependency.indexes.as_ref();
+                self.ancestors.progress(cache, &parent, indexes)
+            })
             .collect();
         if conditions::needs_debounce(dependant, &parents) {
             self.debounce.ensure_started(&key, now);
         }
         let is_delayed = self.debounce.is_delayed(&key);
-        let wanted = conditions::compute(dependant, &parents, is_delayed, now);
+        let mut wanted = conditions::compute(dependant, &parents, is_delayed, now);
+        for dependency in &dependant.dependencies {
+            let parent = Work::find(cache, &work.parent_key(dependency));
+            if let Some(cause) = parent.and_then(Work::blocking_cause) {
+                conditions::add_cause(&mut wanted, dependency, cause);
+            }
+        }
         conditions::status_write(work, &wanted)
     }
 
     fn link(&mut self, work: Work<'_>) {
-        for (parent, state) in work.awaited_parents() {
+        // The array's controller records these, but they need the finalizer too.
+        for parent in work.open_index_parents() {
             let edges = self.dependants.entry(parent.clone()).or_default();
             edges.all.insert(work.key());
+            edges.waiting.insert(work.key());
+            self.work_queue.mark(parent);
+        }
+        for (dependency, state) in work.awaited_parents() {
+            let parent = work.parent_key(dependency);
+            let edges = self.dependants.entry(parent.clone()).or_default();
+            edges.all.insert(work.key());
+            if let Some(indexes) = &dependency.indexes {
+                let entries = edges.of_indexes.entry(work.key()).or_default();
+                entries.push(indexes.clone());
+            }
             if !state.is_some_and(conditions::is_decided) {
                 edges.waiting.insert(work.key());
             }
@@ -149,10 +187,13 @@ impl DependencyReconciler {
     }
 
     fn unlink(&mut self, work: Work<'_>) {
-        for (parent, _) in work.awaited_parents() {
+        let awaited = work.awaited_parents();
+        let parents = awaited.map(|(dependency, _)| work.parent_key(dependency));
+        for parent in parents.chain(work.open_index_parents()) {
             if let Some(edges) = self.dependants.get_mut(&parent) {
                 edges.all.remove(&work.key());
                 edges.waiting.remove(&work.key());
+                edges.of_indexes.remove(&work.key());
                 if edges.all.is_empty() {
                     self.dependants.remove(&parent);
                 }

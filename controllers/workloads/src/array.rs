@@ -13,6 +13,7 @@ mod index_numbers;
 mod new_pilots;
 mod orphans;
 mod pacing;
+mod parents;
 mod pilot;
 mod ranges;
 mod recording;
@@ -24,12 +25,13 @@ mod template;
 mod tests;
 mod time_limit;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use manifests::kinds::run_history::RunHistory;
 use manifests::lifecycle::TaskState;
-use manifests::workload::{JOB_NAME_LABEL, JOB_UID_LABEL, is_array};
+use manifests::workload::{IndexParent, JOB_NAME_LABEL, JOB_UID_LABEL, is_array};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
@@ -52,6 +54,8 @@ pub(crate) struct ArrayController {
     census: TaskCensus,
     /// The arrays that have not finished, or still have pilots.
     live: BTreeMap<NamespacedName, LiveArray>,
+    /// The arrays that name each one in `stoa.dev/after-each`.
+    children: BTreeMap<NamespacedName, BTreeSet<NamespacedName>>,
 }
 
 /// What the controller keeps between two plans of an array. A new leader does without it.
@@ -61,6 +65,8 @@ struct LiveArray {
     template: Option<PilotTemplate>,
     /// The last version of a head that a user has deleted.
     deleted_head: Option<RunHistory>,
+    /// When an index last succeeded in one of its parents.
+    released_at: Option<Timestamp>,
 }
 
 impl WorkloadController for ArrayController {
@@ -79,6 +85,8 @@ impl WorkloadController for ArrayController {
             queue.extend(self.on_task(task));
         } else if let ObjectChange::Job(job) = change {
             queue.extend(self.on_job(job));
+            self.link_to_parents(job);
+            self.queue_children(job, queue);
         } else if let ObjectChange::RunHistory(head) = change {
             queue.extend(self.on_head(head));
         } else if let ObjectChange::Framework(framework) = change {
@@ -127,7 +135,10 @@ impl WorkloadController for ArrayController {
 impl ArrayController {
     /// The Job controller deletes an array whose time to live has passed, as it does any Job.
     fn has_work(&self, job: &Job) -> bool {
-        if !is_array(job) || job.is_terminating() || awaits_parents(job) {
+        if !is_array(job) || job.is_terminating() {
+            return false;
+        }
+        if awaits_parents(job) && IndexParent::all_of(&job.metadata).is_empty() {
             return false;
         }
         !is_finished(job) || self.census.pilots(job.uid()).next().is_some()
@@ -149,6 +160,39 @@ impl ArrayController {
             }
         }
         Some(key)
+    }
+
+    fn link_to_parents(&mut self, change: &ObjectVersions<Job>) {
+        let key = change.latest().key();
+        let parents = |job: &Job| {
+            let all = IndexParent::all_of(&job.metadata).into_iter();
+            Vec::from_iter(all.map(|parent| key.sibling(&parent.job.name)))
+        };
+        for parent in change.old.as_deref().map(parents).unwrap_or_default() {
+            if let Some(children) = self.children.get_mut(&parent) {
+                children.remove(&key);
+                if children.is_empty() {
+                    self.children.remove(&parent);
+                }
+            }
+        }
+        for parent in change.new.as_deref().map(parents).unwrap_or_default() {
+            self.children.entry(parent).or_default().insert(key.clone());
+        }
+    }
+
+    fn queue_children(&mut self, change: &ObjectVersions<Job>, queue: &mut Vec<NamespacedName>) {
+        let Some(children) = self.children.get(&change.latest().key()) else {
+            return;
+        };
+        // Only successes come in batches. A rerun or an end changes what a child's waiters see.
+        let is_urgent = change.differs(|job| (is_finished(job), job.is_terminating()));
+        for key in children {
+            if is_urgent && let Some(live) = self.live.get_mut(key) {
+                live.pacing.hurry();
+            }
+            queue.push(key.clone());
+        }
     }
 
     fn on_head(&mut self, change: &ObjectVersions<RunHistory>) -> Option<NamespacedName> {

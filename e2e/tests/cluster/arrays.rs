@@ -1,7 +1,12 @@
 //! Cancels, resumes, throttles and extends arrays, as a user does.
 
+mod copies;
 mod indexes;
+mod inputs;
 mod kept_runs;
+mod names;
+mod pipeline;
+mod sent_files;
 
 use std::time::Duration;
 
@@ -34,6 +39,7 @@ fn arrays_keep_their_runs_through_cancellations_and_changes() {
             Box::pin(repeat_the_index_of_a_deleted_pilot(&cluster)),
             Box::pin(limit_an_interactive_command(&cluster)),
             Box::pin(follow_to_the_end(&cluster)),
+            Box::pin(names::name_indexes(&cluster)),
         )?;
         cluster.finish();
         Ok(())

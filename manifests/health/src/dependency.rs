@@ -8,6 +8,7 @@ use manifests::dependency::{
     Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef, applies_to_next_run,
 };
 use manifests::kinds::{Task, TaskGroup};
+use manifests::workload::{IndexParent, IndexParentState, IndexSet, blocking_cause};
 
 use crate::level::{Health, HealthLevel};
 
@@ -16,8 +17,14 @@ use crate::level::{Health, HealthLevel};
 pub struct UnmetDependency {
     /// The parent.
     pub parent: WorkRef,
+    /// The indexes of it that are awaited, unless the whole parent is.
+    pub indexes: Option<IndexSet>,
     required: RequiredEnd,
     state: DependencyState,
+    /// Set if each index of an array depends on the same index of the parent.
+    by_index: Option<IndexParentState>,
+    /// The indexes and the step that block the pipeline.
+    cause: Option<String>,
 }
 
 impl UnmetDependency {
@@ -25,14 +32,38 @@ impl UnmetDependency {
     /// the dependant's health.
     #[must_use]
     pub fn among(dependencies: Vec<Dependency>, conditions: &[Condition]) -> Vec<Self> {
+        let cause = |dependency: &Dependency| {
+            let wanted = dependency.condition_type();
+            let condition = conditions.iter().find(|other| other.kind == wanted)?;
+            blocking_cause(condition).map(str::to_owned)
+        };
         let all = dependencies.into_iter().map(|one| Self {
+            by_index: None,
+            cause: cause(&one),
             state: one.recorded(conditions).unwrap_or(DependencyState::Waiting),
             required: one.required,
             parent: one.parent,
+            indexes: one.indexes,
         });
         let mut unmet: Vec<Self> = all.filter(|it| it.state != DependencyState::Met).collect();
         unmet.sort_by_cached_key(|one| Reverse((one.is_unneeded(), one.health().level)));
         unmet
+    }
+
+    /// Returns those of an array's parents by index because of which it can no longer succeed.
+    pub(crate) fn of_indexes(parents: Vec<IndexParent>, conditions: &[Condition]) -> Vec<Self> {
+        let blocking = parents.into_iter().filter_map(|parent| {
+            let (state, condition) = parent.recorded(conditions)?;
+            state.is_final().then(|| Self {
+                parent: parent.job,
+                indexes: None,
+                required: RequiredEnd::Success,
+                state: DependencyState::NeverMet,
+                by_index: Some(state),
+                cause: blocking_cause(condition).map(str::to_owned),
+            })
+        });
+        blocking.collect()
     }
 
     /// Like [`Self::among`], for a task. There are none unless it is pending.
@@ -80,6 +111,12 @@ impl UnmetDependency {
         self.state == DependencyState::NeverMet
     }
 
+    /// Whether the parent has been deleted, and no object of its name can take its place.
+    #[must_use]
+    pub fn is_parent_deleted(&self) -> bool {
+        self.by_index == Some(IndexParentState::ParentDeleted)
+    }
+
     /// Whether the dependant handles a failure that can no longer happen.
     #[must_use]
     pub fn is_unneeded(&self) -> bool {
@@ -112,7 +149,7 @@ impl UnmetDependency {
 /// Describes the dependant, to follow its label: `waits for job/load to succeed`.
 impl fmt::Display for UnmetDependency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parent = &self.parent;
+        let parent = self.parent.with_indexes(self.indexes.as_ref());
         let end = match self.required {
             RequiredEnd::Success => "succeed",
             RequiredEnd::Failure => "fail",
@@ -129,7 +166,17 @@ impl fmt::Display for UnmetDependency {
             DependencyState::NeverMet if self.is_unneeded() => {
                 write!(f, "is not needed: {parent} can no longer fail")
             }
-            DependencyState::NeverMet => write!(f, "cannot start: {parent} can no longer {end}"),
+            DependencyState::NeverMet if self.by_index.is_some() => {
+                let cause = self.cause.as_deref().unwrap_or(&parent);
+                write!(f, "can no longer succeed: {cause}")
+            }
+            DependencyState::NeverMet => {
+                write!(f, "cannot start: {parent} can no longer {end}")?;
+                match &self.cause {
+                    Some(cause) => write!(f, ": {cause}"),
+                    None => Ok(()),
+                }
+            }
         }
     }
 }

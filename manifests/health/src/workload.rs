@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::selector::{format_selector, selector_of};
-use manifests::workload::{ARRAY_MANAGER, required_completions};
+use manifests::workload::{ARRAY_MANAGER, IndexParent, IndexParentState, required_completions};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -231,16 +231,35 @@ impl WorkloadView {
         })
     }
 
-    /// Returns the dependencies that keep a Job from starting, the decisive one first.
+    /// Returns the dependencies that keep a Job from starting or an array from succeeding, the decisive
+    /// one first.
     pub fn unmet_dependencies(&self) -> Vec<UnmetDependency> {
         let status = &self.status;
         let counts = [status.active, status.succeeded, status.failed];
         let has_started = status.start_time.is_some() || counts != [0; 3];
-        if self.kind != PodOwnerKind::Job || has_started || self.failure().is_some() {
+        if self.kind != PodOwnerKind::Job || self.failure().is_some() {
             return Vec::new();
+        }
+        if has_started {
+            let parents = IndexParent::all_of(&self.metadata);
+            return UnmetDependency::of_indexes(parents, &status.conditions);
         }
         let parents = manifests::dependency::of_job(self.metadata.annotations.as_ref());
         UnmetDependency::among(parents, &status.conditions)
+    }
+
+    /// Returns the conditions that say how many indexes of an array wait for each parent, unless it has
+    /// ended or can no longer succeed because of that parent.
+    pub fn waiting_indexes(&self) -> impl Iterator<Item = &Condition> {
+        let is_open = self.failure().is_none();
+        self.status.conditions.iter().filter(move |condition| {
+            let state = IndexParentState::of(condition);
+            is_open
+                && matches!(
+                    state,
+                    Some(IndexParentState::Waiting | IndexParentState::ParentFailed)
+                )
+        })
     }
 
     /// Returns the dependency because of which a Job can no longer start.
@@ -323,6 +342,7 @@ impl WorkloadView {
             (WorkloadPhase::Done | WorkloadPhase::Stopped, _) => HealthLevel::Stopped.into(),
             (_, Job) if !unmet.is_empty() => unmet[0].health(),
             (_, Job) if status.failed > 0 && status.ready == 0 => Health::problem("PodsFailed"),
+            (_, Job) if self.waiting_indexes().next().is_some() => HealthLevel::Progressing.into(),
             (_, Job) if status.ready == 0 && status.succeeded == 0 => {
                 Health::after_grace("NotReady", status.start_time.as_ref().map(|at| at.0), now)
             }

@@ -1,5 +1,7 @@
 //! `ArrayProgress`: what the controller of an array stores in the head of its RunHistory.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +15,14 @@ pub struct ArrayProgress {
     /// The value of the Job's annotation `stoa.dev/rerun` since which failures count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rerun: Option<String>,
-    /// The number of ended runs of the indexes that have not succeeded.
+    /// The number of indexes that have failed since then, without the cancelled ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_index_count: Option<i32>,
+    /// By the name of each parent in `stoa.dev/after-each`: the indexes that had not succeeded there when
+    /// it was last seen.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub awaited: BTreeMap<String, String>,
+    /// The number of each index's ended runs. It may be too high for an index that has succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<IndexGroup>,
     /// For the indexes that will run again: the failures that count against `backoffLimitPerIndex`.

@@ -9,7 +9,8 @@ use manifests::kinds::submitter::RUN_AS_ANNOTATION;
 use manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use manifests::workload::{
-    INDEXES_ANNOTATION, JobCancellation, PEERS_ANNOTATION, RERUN_ANNOTATION,
+    AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, INDEXES_ANNOTATION, JobCancellation,
+    PEERS_ANNOTATION, RERUN_ANNOTATION, RERUN_INDEXES_ANNOTATION,
 };
 use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use objects::status::StatusError;
@@ -43,6 +44,9 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         PodGang::JOB_ANNOTATION
         | INDEXES_ANNOTATION
         | RERUN_ANNOTATION
+        | RERUN_INDEXES_ANNOTATION
+        | AFTER_EACH_ANNOTATION
+        | AFTER_EACH_UIDS_ANNOTATION
         | SealedVariables::ANNOTATION
         | JobCancellation::ANNOTATION => &["Job"],
         cron::START_ANNOTATION | cron::RUNS_ANNOTATION => &["CronJob"],
@@ -112,7 +116,7 @@ fn advice(key: &str, kind: &str, places: &[Option<(&str, &str)>]) -> Option<Stri
         // A misspelt dependency would start the Job at once.
         return key.starts_with("stoa.dev/after").then(|| {
             let known = RequiredEnd::ALL.map(RequiredEnd::annotation).join(", ");
-            format!("only {known} name the parents of a Job")
+            format!("only {known} and {AFTER_EACH_ANNOTATION} name the parents of a Job")
         });
     };
     let right = places.iter().flatten().find(|(it, _)| kinds.contains(it));

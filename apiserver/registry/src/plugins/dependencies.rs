@@ -78,6 +78,11 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     if kind == WorkKind::Job {
         causes.extend(job_causes(object, &parents));
     }
+    // An earlier leader would leave out the entry, and start the work at once.
+    if parents.iter().any(|parent| parent.indexes.is_some()) && !request.are_servers_upgraded() {
+        let text = "the servers are being upgraded, and a dependency on indexes needs the new release on all of them";
+        causes.push(StatusCause::forbidden(field, text));
+    }
     let namespace = request.write.namespace.as_deref();
     if let Some(cycle) = find_cycle(request.staged, namespace, &own, parents) {
         let text = format!("the dependencies form a cycle: {}", describe(&cycle));
@@ -212,7 +217,7 @@ fn job_causes(job: &Value, parents: &[Dependency]) -> Vec<StatusCause> {
 impl DependantJson {
     fn dependencies(&self, kind: WorkKind) -> Vec<Dependency> {
         match kind {
-            WorkKind::Job => dependency::of_job(self.metadata.annotations.as_ref()),
+            WorkKind::Job => dependency::all_of_job(self.metadata.annotations.as_ref()),
             WorkKind::Task | WorkKind::TaskGroup => {
                 let after = self.spec.after.as_ref();
                 after

@@ -37,10 +37,10 @@ use super::{member, update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
-    AdmissionAttributes, agent, annotations, author, byte_amounts, coverage, dangling, decodable,
-    dependencies, escalation, framework, limit_range, login, namespace_uid, naming, pod, pods_only,
-    policy_status, pool, pool_access, resource_quota, run_time, security, service, spec_change,
-    storage, submitter, variables, workload,
+    AdmissionAttributes, after_each, agent, annotations, author, byte_amounts, coverage, dangling,
+    decodable, dependencies, escalation, framework, limit_range, login, namespace_uid, naming, pod,
+    pods_only, policy_status, pool, pool_access, resource_quota, run_time, security, service,
+    spec_change, storage, submitter, uploads, variables, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -58,10 +58,12 @@ const CHAIN: &[AdmissionStep] = &[
         .when(is_subject_to_policies),
     step(&[INGRESSES], Object, service::resolve_ingress_class).reads(&[INGRESS_CLASSES]),
     step(&[CLAIMS], Object, storage::drop_late_import),
+    step(&[TASKS, GROUPS], Object, uploads::record_senders),
     step(&[TASKS, GROUPS], Object, submitter::record),
     step(&[TASKS, GROUPS], Object, security::confine),
     step(&[TASKS], Object, namespace_uid::set_on_task),
     step(&[GROUPS], All, author::record),
+    step(&[("batch", "jobs")], Create, after_each::bind_parents).reads_in_any_order(WORK),
     step(ANY, Object, update::settle_generation),
     step(&[TASKS, GROUPS], Object, spec_change::apply).reads(&[AGENTS, FRAMEWORKS, POOLS]),
     step(&[TASKS, GROUPS], Object, dependencies::reset_conditions).reads_in_any_order(WORK),
@@ -112,6 +114,9 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[PODS], All, submitter::check_ephemeral_containers).reads_in_any_order(&[TASKS]),
     step(&[TASKS, GROUPS], Object, variables::check_tasks),
     step(&[PODS], All, variables::check_pod),
+    step(&[TASKS, GROUPS], Object, uploads::check_tasks),
+    step(&[PODS], All, uploads::check_pod),
+    step(&[(GROUP, "uploads")], All, uploads::protect),
     step(&[GROUPS], Object, namespace_uid::check_group),
     step(&[NAMESPACES], All, pods_only::check_namespace).reads_in_any_order(&[TASKS]),
     step(POOL_USERS, All, pool_access::check_use).reads(&[POOLS]),
@@ -385,3 +390,5 @@ mod pods_only_tests;
 mod submitter_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod upload_tests;

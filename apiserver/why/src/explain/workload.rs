@@ -320,6 +320,13 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
         return findings;
     }
     findings.extend(super::further_dependencies(&workload.unmet_dependencies()));
+    for condition in workload.waiting_indexes() {
+        let message = condition.message.as_deref().unwrap_or(&condition.kind);
+        findings.push(Finding::quote(
+            Reason::UnmetDependency,
+            &pod::one_line(message),
+        ));
+    }
 
     let conditions = workload.status.conditions.iter();
     let problems: Vec<_> = conditions

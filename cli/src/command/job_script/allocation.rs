@@ -85,6 +85,30 @@ impl Allocation {
         ))
     }
 
+    /// Returns the variables that describe a request of this many CPUs on each host.
+    pub(crate) fn cpu_variables(
+        lines: SbatchLines,
+        quantity: &str,
+        nodes: Option<u32>,
+    ) -> Vec<(&'static str, String)> {
+        let flags = AllocationFlags {
+            nodes,
+            cpus: Some(quantity.to_owned()),
+            ..AllocationFlags::default()
+        };
+        let lines = &without_replaced(lines, &flags);
+        let mut allocation = Self {
+            flags,
+            variables: BTreeMap::new(),
+        };
+        // The lines were checked when the script was submitted.
+        let tasks = allocation.set_tasks(lines).unwrap_or_default();
+        match allocation.set_cpus(lines, tasks, 0) {
+            Ok(_) => Vec::from_iter(allocation.variables),
+            Err(_) => Vec::new(),
+        }
+    }
+
     fn nodes(&self) -> u32 {
         self.flags.nodes.unwrap_or(1)
     }
@@ -274,11 +298,15 @@ fn check_unsupported(lines: &SbatchLines, flags: &AllocationFlags) -> CliResult 
         &["1", "1-1"],
         "Slurm runs the script on the first host only; add the flag --nodes N to run it on each",
     )?;
-    refuse(
-        "dependency",
-        &[],
-        "add the flag --after NAME, which replaces it",
-    )?;
+    let is_by_index = lines
+        .text("dependency")
+        .is_some_and(|text| text.to_ascii_lowercase().contains("aftercorr"));
+    let remedy = if is_by_index {
+        "add the flag --after-each NAME, which replaces it"
+    } else {
+        "add the flag --after NAME, which replaces it"
+    };
+    refuse("dependency", &[], remedy)?;
     refuse("begin", &["now"], "the start cannot be delayed; remove it")?;
     refuse(
         "input",

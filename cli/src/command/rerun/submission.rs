@@ -1,4 +1,4 @@
-//! What `stoa rerun` changes in a stored submission: the script, and the submitter's variables and umask.
+//! What `stoa rerun` changes in a stored submission: the script, the sent files, and the submitter's variables and umask.
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::codec;
@@ -15,6 +15,8 @@ use crate::slurm::export::Export;
 #[derive(Debug, Default)]
 pub(super) struct SubmissionChanges<'a> {
     pub(super) script: Option<&'a JobScript>,
+    /// The name of the Upload that replaces the sent files.
+    pub(super) files: Option<&'a str>,
     /// The `#SBATCH` options that the rerun's own flags replace.
     pub(super) replaced_options: Vec<&'static str>,
     /// The variables that replace the stored ones, which may be none. This process's umask comes with them.
@@ -27,6 +29,14 @@ impl SubmissionChanges<'_> {
             let stored = stored.get_or_insert_default();
             stored.variables.clone_from(variables);
             stored.umask = Some(local_umask());
+        }
+        if let Some(files) = self.files {
+            // Other work starts in a directory that its command relies on.
+            let stored = stored.as_mut().filter(|stored| stored.files.is_some());
+            let stored = stored.ok_or(
+                "it has no sent files to replace; delete it, and submit it again with --send",
+            )?;
+            stored.files = Some(files.to_owned());
         }
         let Some(new) = self.script else {
             return Ok(());
@@ -44,7 +54,7 @@ impl SubmissionChanges<'_> {
         after.remove(&self.replaced_options);
         if let Some(option) = after.task_difference(&before) {
             return Err(format!(
-                "the script changes #SBATCH --{option}; a rerun has the flags --time, --mem and --export, and \
+                "the script changes #SBATCH --{option}; a rerun has the flags --time, --cpus, --mem and --export, and \
                  anything else needs a new submission"
             ));
         }

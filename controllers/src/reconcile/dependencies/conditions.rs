@@ -3,6 +3,7 @@
 use manifests::condition::{self, Condition};
 use manifests::dependency::{Dependency, DependencyState, RequiredEnd};
 use manifests::explain::Explanation;
+use manifests::workload::blocking_cause;
 use serde_json::json;
 
 use super::work::{Work, WorkProgress};
@@ -74,6 +75,20 @@ pub(super) fn compute(
     conditions
 }
 
+/// Passes on why the parent is blocked, in the form that [`blocking_cause`] reads.
+pub(super) fn add_cause(conditions: &mut [Condition], dependency: &Dependency, cause: &str) {
+    let kind = dependency.condition_type();
+    let Some(condition) = conditions.iter_mut().find(|other| other.kind == kind) else {
+        return;
+    };
+    if DependencyState::of(condition) == Some(DependencyState::NeverMet)
+        && blocking_cause(condition).is_none()
+        && let Some(message) = &mut condition.message
+    {
+        *message = format!("{message}: {cause}");
+    }
+}
+
 /// Returns the write that gives a dependant these conditions, unless it has them.
 pub(super) fn status_write(work: Work<'_>, conditions: &[Condition]) -> Option<ReconcileWrite> {
     // A group without a phase holds up the tasks that were submitted after it.
@@ -130,7 +145,7 @@ fn next_state(
         WorkProgress::Failed if required == RequiredEnd::Success => (NeverMet, "has failed"),
         WorkProgress::Failed => (Met, "has failed"),
     };
-    let parent = &dependency.parent;
+    let parent = dependency.label();
     let verb = verb(required);
     let message = match state {
         Met => format!("{parent} {phrase}"),

@@ -2,6 +2,7 @@
 
 use manifests::dependency::{Dependency, DependencyState, RequiredEnd, WorkKind};
 use manifests::lifecycle::TaskState;
+use manifests::workload::{IndexSet, blocking_cause};
 
 use crate::model::{
     CachedGroup, CachedJob, CachedMeta, CachedTask, Dependant, NextRunCause, ObjectKey, ObjectRef,
@@ -107,22 +108,39 @@ impl<'a> Work<'a> {
         (parent.kind, self.key().1.sibling(&parent.name))
     }
 
-    /// Returns the parents of its next run, each with the state that it has recorded.
+    /// Returns the dependencies of its next run, each with the state that it has recorded.
     pub(super) fn awaited_parents(
         self,
-    ) -> impl Iterator<Item = (WorkKey, Option<DependencyState>)> {
+    ) -> impl Iterator<Item = (&'a Dependency, Option<DependencyState>)> {
         let dependant = self
             .dependant()
             .filter(|dependant| dependant.next_run.is_some());
         dependant.into_iter().flat_map(move |dependant| {
             let all = dependant.dependencies.iter();
-            all.map(move |dependency| {
-                (
-                    self.parent_key(dependency),
-                    dependency.recorded(&dependant.conditions),
-                )
-            })
+            all.map(move |dependency| (dependency, dependency.recorded(&dependant.conditions)))
         })
+    }
+
+    /// Returns the parents by index whose end an array has yet to record.
+    pub(super) fn open_index_parents(self) -> Vec<WorkKey> {
+        let Self::Job(job) = self else {
+            return Vec::new();
+        };
+        if job.meta.deleting {
+            return Vec::new();
+        }
+        let names = job.open_index_parents.iter();
+        Vec::from_iter(names.map(|name| (WorkKind::Job, job.key.sibling(name))))
+    }
+
+    /// Returns the indexes and the step because of which it is blocked, if it has recorded them.
+    pub(super) fn blocking_cause(self) -> Option<&'a str> {
+        if let Self::Job(job) = self
+            && let Some(cause) = &job.blocking_cause
+        {
+            return Some(cause);
+        }
+        self.dependant()?.conditions.iter().find_map(blocking_cause)
     }
 
     /// Returns the parents that had to succeed before this work, or none unless it has succeeded too.
@@ -137,6 +155,8 @@ impl<'a> Work<'a> {
         dependencies
             .iter()
             .filter(|dependency| dependency.required == RequiredEnd::Success)
+            // The array's other indexes may run or fail without affecting this work.
+            .filter(|dependency| dependency.indexes.is_none())
             .map(move |dependency| self.parent_key(dependency))
     }
 
@@ -161,6 +181,19 @@ impl<'a> Work<'a> {
 }
 
 impl WorkProgress {
+    /// Returns the progress of some indexes of a Job, or without them that of the whole work.
+    pub(super) fn of_indexes(work: Option<Work<'_>>, indexes: Option<&IndexSet>) -> Self {
+        let (Some(Work::Job(job)), Some(indexes)) = (work, indexes) else {
+            return Self::of(work);
+        };
+        let has_ended = job.has_succeeded.is_some();
+        match job.ended_indexes.result(indexes, has_ended) {
+            Some(true) => Self::Succeeded,
+            Some(false) => Self::Failed,
+            None => Self::of(work),
+        }
+    }
+
     pub(super) fn of(work: Option<Work<'_>>) -> Self {
         let Some(work) = work else {
             return Self::Missing;
@@ -168,6 +201,16 @@ impl WorkProgress {
         if let Some(has_succeeded) = work.has_succeeded() {
             return if has_succeeded {
                 Self::Succeeded
+            } else {
+                Self::Failed
+            };
+        }
+        if let Work::Job(job) = work
+            && job.blocking_cause.is_some()
+        {
+            // A step that handles the array's own failures must not wait for the rerun of another.
+            return if job.ended_indexes.failed.is_empty() {
+                Self::Blocked
             } else {
                 Self::Failed
             };

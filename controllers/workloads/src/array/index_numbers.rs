@@ -61,6 +61,23 @@ impl IndexNumbers {
         });
     }
 
+    /// Gives these settled indexes the highest of their numbers, so that they need only one set.
+    pub(super) fn level(&mut self, indexes: &IndexSet) {
+        let mut groups = self.groups.iter();
+        let highest = groups.rfind(|(_, group)| !group.intersection(indexes).is_empty());
+        let Some(highest) = highest.map(|(value, _)| *value) else {
+            return;
+        };
+        self.groups.retain(|value, group| {
+            *group = if *value == highest {
+                group.union(indexes)
+            } else {
+                group.without(indexes)
+            };
+            !group.is_empty()
+        });
+    }
+
     /// Forgets the settled indexes whose number is outside these bounds.
     pub(super) fn keep_within(&mut self, bounds: &std::ops::RangeInclusive<i64>) {
         self.groups.retain(|value, _| bounds.contains(value));

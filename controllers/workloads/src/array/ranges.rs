@@ -63,6 +63,8 @@ pub(super) struct RangePlanner<'a> {
     pub mean: Option<SignedDuration>,
     pub parallelism: usize,
     pub do_others_wait: bool,
+    /// Whether a pilot that has worked stays while it is idle, because parents release further indexes.
+    pub keeps_idle_pilots: bool,
 }
 
 impl RangePlanner<'_> {
@@ -312,7 +314,7 @@ impl RangePlanner<'_> {
             if has_spare(pilot) && spare >= SPARE_WORK_MIN {
                 pilot.withdraw();
             } else if is_waiting(pilot) && !may_come_back {
-                pilot.is_ending = true;
+                pilot.is_ending = !self.keeps_idle_pilots || pilot.last_serial == 0;
             }
         }
     }

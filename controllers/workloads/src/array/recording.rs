@@ -119,8 +119,13 @@ impl RowRecorder<'_> {
     fn record(&mut self, pilot: &PilotDraft<'_>, index: i32, row: &RunRow<'_>) {
         if self.results.count(index, row) {
             let source = Some(&pilot.cached.source);
-            self.chunks
-                .extend(self.head.append(&RunRow { source, ..*row }));
+            let outdated = self.results.outdated_result(index, row.result);
+            let result = outdated.as_ref().unwrap_or(row.result);
+            self.chunks.extend(self.head.append(&RunRow {
+                source,
+                result,
+                ..*row
+            }));
             self.row_count += 1;
         }
     }

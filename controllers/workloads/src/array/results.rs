@@ -4,17 +4,22 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, PodFailurePolicyRule};
 use manifests::kinds::run_table::{RunResult, RunRow};
 use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, REQUEUED, TaskState, is_success};
-use manifests::workload::{ArrayProgress, IndexSet, JobCancellation};
+use manifests::workload::{ArrayProgress, IndexSet, JobCancellation, rerun_indexes};
 
 use super::index_numbers::IndexNumbers;
 use crate::job::backoff::backoff_end;
 use crate::job::failure_policy::{FailureAction, first_action, names_exit_code};
+use crate::job::status::nonzero;
 
 /// The death of an index's supervisor is an interruption so often. After that the index is the likely cause.
 const SUPERVISOR_LOSSES_MAX: i64 = 3;
 
 /// No backoff is so long, unless the clock of an earlier leader was ahead.
 const BACKOFF_MAX_S: i64 = 3_600;
+
+/// Beyond this size, the exact numbers of runs of the indexes that have succeeded are not worth their
+/// space. A rerun then skips some numbers.
+const EXACT_RUNS_BYTES_MAX: usize = 64 << 10;
 
 /// The weight of a new duration in the mean is one part in so many.
 const MEAN_PARTS: u64 = 8;
@@ -26,6 +31,10 @@ pub(super) struct IndexResults<'a> {
     /// The indexes that the Job runs.
     pub all: IndexSet,
     pub cancelled: IndexSet,
+    /// The indexes that a rerun has named. A run of one has started before that, and does not count.
+    pub outdated: IndexSet,
+    /// The number of indexes that count against `maxFailedIndexes`.
+    pub counted_failures: i32,
     pub succeeded: IndexSet,
     pub failed: IndexSet,
     /// The number of failed runs that count against `backoffLimit`.
@@ -38,6 +47,7 @@ pub(super) struct IndexResults<'a> {
     newly_succeeded: Vec<i32>,
     newly_failed: Vec<i32>,
     runs: IndexNumbers,
+    are_runs_large: bool,
     failures: IndexNumbers,
     supervisor_losses: IndexNumbers,
     backoff_ends: IndexNumbers,
@@ -76,11 +86,15 @@ impl<'a> IndexResults<'a> {
         let status = job.status.as_ref();
         let succeeded = status.and_then(|status| status.completed_indexes.as_deref());
         let failed = status.and_then(|status| status.failed_indexes.as_deref());
+        let run_sets = progress.runs.iter().map(|group| group.indexes.len());
         Self {
             spec,
             now,
             all: IndexSet::run_by(&job.metadata, completions),
             cancelled: JobCancellation::indexes(&job.metadata, completions),
+            outdated: rerun_indexes(&job.metadata),
+            counted_failures: progress.failed_index_count.unwrap_or(0),
+            are_runs_large: run_sets.sum::<usize>() > EXACT_RUNS_BYTES_MAX,
             succeeded: IndexSet::parse(succeeded, completions),
             failed: IndexSet::parse(failed, completions),
             failed_runs: status.and_then(|status| status.failed).unwrap_or(0),
@@ -110,6 +124,9 @@ impl<'a> IndexResults<'a> {
             return false;
         }
         self.runs.set(index, i64::from(row.run) + 1);
+        if self.outdated.contains(index) {
+            return true;
+        }
 
         let result = row.result;
         if let Some(duration_ms) = row.duration_ms
@@ -135,6 +152,18 @@ impl<'a> IndexResults<'a> {
         true
     }
 
+    /// Returns what the row of an outdated run says instead of `result`. It has had the old input, so
+    /// no reader may take it for the last success of its index.
+    pub(super) fn outdated_result(&self, index: i32, result: &RunResult) -> Option<RunResult> {
+        let is_replaced = is_success(result.state) || result.state == TaskState::Killed;
+        (is_replaced && self.outdated.contains(index)).then(|| RunResult {
+            state: TaskState::Killed,
+            exit_code: result.exit_code,
+            reason: Some("Rerun".to_owned()),
+            message: Some("it had started before its index was rerun".to_owned()),
+        })
+    }
+
     fn count_failure(&mut self, index: i32, result: &RunResult) {
         let is_disrupted = if result.reason.as_deref() == Some("SupervisorLost") {
             self.supervisor_losses.increment(index) <= SUPERVISOR_LOSSES_MAX
@@ -156,6 +185,7 @@ impl<'a> IndexResults<'a> {
         let failures = self.failures.increment(index);
         let limit = self.spec.backoff_limit_per_index.unwrap_or(0);
         if failures > limit.into() || action == Some(FailureAction::FailIndex) {
+            self.counted_failures = self.counted_failures.saturating_add(1);
             self.newly_failed.push(index);
         } else {
             self.back_off(index, failures);
@@ -200,8 +230,11 @@ impl<'a> IndexResults<'a> {
             .union(&stopped);
 
         let ended = self.succeeded.union(&self.failed);
-        // A rerun goes on counting the runs of a failed index, so that each has its own log.
-        self.runs.settle(&self.succeeded);
+        // A rerun goes on counting the runs of an index, so that each has its own log and files.
+        self.runs.settle(&IndexSet::default());
+        if self.are_runs_large {
+            self.runs.level(&self.succeeded);
+        }
         self.failures.settle(&ended);
         self.supervisor_losses.settle(&ended);
         self.backoff_ends.settle(&ended);
@@ -214,8 +247,13 @@ impl<'a> IndexResults<'a> {
     /// Returns the indexes that a pilot could start now.
     pub(super) fn free(&self, held: &IndexSet) -> IndexSet {
         let delayed = self.backoff_ends.indexes();
-        let taken = IndexSet::union_of([&self.succeeded, &self.failed, held, &delayed]);
-        self.all.without(&taken)
+        let taken = IndexSet::union_of([held, &delayed, &self.outdated]);
+        self.remaining().without(&taken)
+    }
+
+    /// Returns the indexes that have not ended.
+    pub(super) fn remaining(&self) -> IndexSet {
+        self.all.without(&self.succeeded.union(&self.failed))
     }
 
     /// Returns the indexes that have failed and have attempts left.
@@ -231,6 +269,7 @@ impl<'a> IndexResults<'a> {
     /// Stores what the Job's status lacks.
     pub(super) fn store(&self, progress: &mut ArrayProgress) {
         progress.mean_duration_us = self.mean_duration_us;
+        progress.failed_index_count = nonzero(self.counted_failures);
         progress.runs = self.runs.to_groups();
         progress.failures = self.failures.to_groups();
         progress.supervisor_losses = self.supervisor_losses.to_groups();

@@ -3,16 +3,21 @@
 
 mod history;
 mod scale;
+mod trailing;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use manifests::bundle::TransactionVerb;
 use manifests::lifecycle::TaskState;
-use manifests::workload::{ArrayProgress, IndexSet, JobCancellation, PilotRangeRef};
+use manifests::workload::{
+    ArrayProgress, IndexSet, JobCancellation, PilotRangeRef, RERUN_INDEXES_ANNOTATION,
+};
+use serde_json::json;
 
 use super::census::TaskCensus;
 use super::new_pilots::full_quota;
 use super::pacing::ArrayPacing;
+use super::parents::IndexParents;
 use super::pilot::PilotDraft;
 use super::ranges::{FreeCounts, RangePlanner};
 use super::recording::RowRecorder;
@@ -21,8 +26,8 @@ use super::template::PilotTemplate;
 use super::{LiveArray, start_failures};
 use crate::controller::SyncContext;
 use crate::job::completion::{JobOutcome, JobTotals, START_FAILED, STATUS_TOO_LARGE, outcome};
-use crate::job::is_finished;
 use crate::job::status::{JobStatusDraft, as_count, nonzero, warn_of_rejection};
+use crate::job::{awaits_parents, is_finished};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 
@@ -48,6 +53,9 @@ struct ArraySync<'a> {
     pilots: Vec<PilotDraft<'a>>,
     recorder: RowRecorder<'a>,
     progress: ArrayProgress,
+    parents: IndexParents<'a>,
+    /// When an index last succeeded in one of them.
+    released_at: Option<Timestamp>,
     draft: JobStatusDraft<'a>,
     plan: WritePlan,
     /// The number of pilots that the plan deletes after they have run indexes.
@@ -73,7 +81,7 @@ pub(super) fn reconcile(
     }
     let pilots = Vec::from_iter(census.pilots(job.uid()).filter_map(PilotDraft::new));
     let head = history::head(job, live.deleted_head.as_ref(), context.cache);
-    let progress = history::progress(job, &head);
+    let mut progress = history::progress(job, &head);
     if history::is_ahead_of(&progress, &pilots) {
         return (plan, 0);
     }
@@ -94,7 +102,13 @@ pub(super) fn reconcile(
         row_count: 0,
         now: context.now,
     };
+    let parents = IndexParents::read(job, &recorder.results.all, &progress, context.cache);
+    if parents.store(&mut progress) {
+        live.released_at = Some(context.now);
+    }
     let sync = ArraySync {
+        parents,
+        released_at: live.released_at,
         job,
         spec,
         context,
@@ -116,7 +130,9 @@ impl ArraySync<'_> {
     fn run(mut self) -> (WritePlan, usize) {
         let has_finished = is_finished(self.job);
         let is_cancelled = JobCancellation::of(&self.job.metadata) == JobCancellation::All;
-        let deadline = if has_finished {
+        // Such an array only records how far its parents by index have come.
+        let is_waiting = awaits_parents(self.job);
+        let deadline = if has_finished || is_waiting {
             None
         } else {
             self.draft.start(self.context)
@@ -127,7 +143,7 @@ impl ArraySync<'_> {
         self.settle();
         let outcome = self.outcome(deadline, is_cancelled);
         let is_over = has_finished || is_cancelled || outcome.is_some();
-        let is_stopping = is_over || self.spec.suspend == Some(true);
+        let is_stopping = is_over || is_waiting || self.spec.suspend == Some(true);
         let mut free = FreeCounts::default();
         if is_stopping {
             self.stop_pilots(is_over);
@@ -149,12 +165,25 @@ impl ArraySync<'_> {
             &mut self.plan,
         );
         if !has_finished {
+            let is_idle = !is_waiting && self.pilots.iter().all(PilotDraft::is_idle);
+            let remaining = self.recorder.results.remaining();
+            self.parents
+                .record(&remaining, is_idle && !is_over, &mut self.draft);
             self.record_status(outcome.as_ref(), is_stopping);
         }
+        let outdated = &self.recorder.results.outdated;
+        let stopping = outdated.intersection(&self.held());
+        let has_stopped_any = stopping != *outdated;
         if has_finished || !self.draft.is_changed() {
             self.plan.require(self.job);
         } else {
             self.draft.write(&mut self.plan);
+        }
+        if has_stopped_any {
+            // The guard or the status above names the version, so no later request is lost.
+            let list = (!stopping.is_empty()).then(|| stopping.to_string());
+            let patch = json!({"metadata": {"annotations": {RERUN_INDEXES_ANNOTATION: list}}});
+            self.plan.patch_latest(self.job, None, patch);
         }
         (self.plan, created)
     }
@@ -201,12 +230,13 @@ impl ArraySync<'_> {
         }
     }
 
-    /// Tells the pilots which of their indexes are cancelled.
+    /// Tells the pilots which of their indexes are cancelled or outdated.
     fn cancel_indexes(&mut self) {
         let is_all = JobCancellation::of(&self.job.metadata) == JobCancellation::All;
+        let results = &self.recorder.results;
+        let wanted = &results.cancelled.union(&results.outdated);
         let pilots = self.pilots.iter_mut();
         for pilot in pilots.filter(|pilot| pilot.is_selected && pilot.is_bound()) {
-            let wanted = &self.recorder.results.cancelled;
             // After a rerun, the pilot would still skip the indexes that it has been told to.
             pilot.is_ending |= !pilot.cancelled.without(wanted).is_empty();
             if wanted.is_empty() {
@@ -273,6 +303,7 @@ impl ArraySync<'_> {
             required: Some(results.all.count()),
             succeeded_indexes: &results.succeeded,
             failed_index_count: results.failed.count(),
+            counted_index_failures: results.counted_failures,
             policy_failure: results.policy_failure.as_deref(),
             restarts: 0,
             has_lost_peer: false,
@@ -354,8 +385,11 @@ impl ArraySync<'_> {
         let free = if full.is_some() || self.is_too_large() {
             IndexSet::default()
         } else {
-            self.recorder.results.free(&self.held())
+            let free = self.recorder.results.free(&self.held());
+            free.without(&self.parents.awaited())
         };
+        let is_trailing = self.is_trailing();
+        let do_others_wait = self.census.do_others_wait(self.job.uid());
 
         let mean_us = self
             .recorder
@@ -368,13 +402,18 @@ impl ArraySync<'_> {
             running_since: &self.pacing.running_since,
             mean: mean_us.map(SignedDuration::from_micros),
             parallelism: self.parallelism(),
-            do_others_wait: self.census.do_others_wait(self.job.uid()),
+            do_others_wait,
+            keeps_idle_pilots: is_trailing && !do_others_wait,
         };
-        let left = planner.plan(&mut self.pilots, &mut self.recorder.results, &free);
+        let mut left = planner.plan(&mut self.pilots, &mut self.recorder.results, &free);
         if let Some(at) = planner.next_check(&self.pilots) {
             self.plan.requeue(at);
         }
+        let mean = planner.mean;
         self.pacing.prefetch_mean = planner.prefetch_mean();
+        if is_trailing {
+            left.plain = self.worth_new_pilots(left.plain, mean);
+        }
 
         self.progress.single_indexes = self.recorder.results.singles.to_string();
         // The pilots are written in this order, so a cache that shows the last shows all.

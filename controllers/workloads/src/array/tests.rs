@@ -2,6 +2,7 @@
 
 mod cluster;
 mod pilot;
+mod pipeline;
 
 use std::collections::BTreeSet;
 

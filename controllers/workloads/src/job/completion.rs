@@ -27,6 +27,8 @@ pub(crate) struct JobTotals<'a> {
     pub required: Option<i32>,
     pub succeeded_indexes: &'a IndexSet,
     pub failed_index_count: i32,
+    /// Those of them that count against `maxFailedIndexes`.
+    pub counted_index_failures: i32,
     /// The message of a failure that has matched a `FailJob` rule.
     pub policy_failure: Option<&'a str>,
     pub restarts: i64,
@@ -92,6 +94,7 @@ impl<'a> JobTotals<'a> {
             required: progress.required,
             succeeded_indexes: &progress.succeeded_indexes,
             failed_index_count: progress.failed_indexes.count(),
+            counted_index_failures: progress.failed_indexes.count(),
             policy_failure,
             restarts: restarts(progress),
             has_lost_peer: progress.has_peers
@@ -168,7 +171,7 @@ fn failure(totals: &JobTotals<'_>, is_late: bool) -> Option<JobOutcome> {
     } else if is_late {
         let message = "Job was active longer than specified deadline";
         ("DeadlineExceeded", message)
-    } else if failed_indexes > spec.max_failed_indexes.unwrap_or(i32::MAX) {
+    } else if totals.counted_index_failures > spec.max_failed_indexes.unwrap_or(i32::MAX) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         ("MaxFailedIndexesExceeded", message)
     } else if failed_indexes > 0 && totals.succeeded >= totals.required? - failed_indexes {

@@ -135,6 +135,25 @@ impl<'a> JobStatusDraft<'a> {
         }
     }
 
+    /// Sets a condition. Its times change only with its reason.
+    pub(crate) fn ensure_condition(
+        &mut self,
+        type_: &str,
+        is_true: bool,
+        reason: &str,
+        message: &str,
+    ) {
+        let mut conditions = self.status.conditions.iter_mut().flatten();
+        let same = conditions
+            .find(|other| other.type_ == type_ && other.reason.as_deref() == Some(reason));
+        if let Some(condition) = same {
+            condition.message = Some(message.to_owned());
+        } else {
+            let status = if is_true { "True" } else { "False" };
+            self.set_condition((type_, status), reason, message);
+        }
+    }
+
     fn set_condition(&mut self, (type_, status): (&str, &str), reason: &str, message: &str) {
         let condition = JobCondition {
             type_: type_.to_owned(),

@@ -66,6 +66,8 @@ pub(super) struct WorkRecord {
     pub(super) kind: WorkRecordKind,
     pub(super) revision: Revision,
     pub(super) bytes: usize,
+    /// Whose work a task is.
+    pub(super) user: Option<String>,
     /// The size of the rows that an ended task leaves when it gives way.
     pub(super) row_bytes: usize,
     /// Set once it has ended, and no retry follows.
@@ -118,6 +120,7 @@ impl WorkRecord {
         if let Some(pilot) = &task.spec.pilot {
             return Some(Self {
                 kind: WorkRecordKind::Task,
+                user: task.user().map(str::to_owned),
                 owner: Some(key("batch", "jobs", &pilot.job)),
                 ..Self::default()
             });
@@ -125,6 +128,7 @@ impl WorkRecord {
 
         let mut record = Self {
             kind: WorkRecordKind::Task,
+            user: task.user().map(str::to_owned),
             has_succeeded: status.state == TaskState::Finished,
             is_one_off: task.spec.mesos.is_some()
                 || is_created_by_run(&task.metadata, "f:framework"),
@@ -216,9 +220,9 @@ pub(super) fn parents(
     let dependencies = match resource {
         (GROUP, "tasks") => fields().spec.after.dependencies(WorkKind::Task),
         (GROUP, "taskgroups") => fields().spec.after.dependencies(WorkKind::TaskGroup),
-        ("batch", "jobs") => dependency::of_job(Some(&fields().metadata.annotations)),
+        ("batch", "jobs") => dependency::all_of_job(Some(&fields().metadata.annotations)),
         ("batch", "cronjobs") => {
-            dependency::of_job(Some(&fields().spec.job_template.metadata.annotations))
+            dependency::all_of_job(Some(&fields().spec.job_template.metadata.annotations))
         }
         _ => Vec::new(),
     };

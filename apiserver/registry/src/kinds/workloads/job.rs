@@ -10,7 +10,10 @@ use manifests::dependency;
 use manifests::kinds::PodGang;
 use manifests::names;
 use manifests::selector::matches_labels;
-use manifests::workload::{INDEXES_ANNOTATION, JobCancellation, is_array, required_completions};
+use manifests::workload::{
+    AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, INDEXES_ANNOTATION, JobCancellation,
+    is_array, required_completions,
+};
 use serde_json::Value;
 
 use self::array::is_array_spec;
@@ -78,7 +81,12 @@ impl KindStrategy for Job {
             return;
         };
         default_labels(&mut self.metadata, &spec.template);
-        for key in [GANG, INDEXES_ANNOTATION] {
+        // A manifest lacks what the server has recorded.
+        if let Some(uids) = annotation(&old.metadata, AFTER_EACH_UIDS_ANNOTATION) {
+            let annotations = self.metadata.annotations.get_or_insert_default();
+            annotations.insert(AFTER_EACH_UIDS_ANNOTATION.to_owned(), uids.to_owned());
+        }
+        for key in [GANG, INDEXES_ANNOTATION, AFTER_EACH_ANNOTATION] {
             let path = format!("metadata.annotations[{key}]");
             causes.immutable(
                 path,
@@ -144,7 +152,8 @@ impl KindStrategy for Job {
                 .as_ref()
                 .map(|_| "Terminating"))
             .or(first(&["Suspended", "FailureTarget", "SuccessCriteriaMet"]))
-            .or(dependency::job_awaits_parents(self).then_some("Waiting"));
+            .or(dependency::job_awaits_parents(self).then_some("Waiting"))
+            .or(rerun::is_blocked(status).then_some("Blocked"));
         let required = required_completions(&self.metadata, spec.completions);
         let completions = match (required, spec.parallelism) {
             (None, Some(count @ 2..)) => {

@@ -258,3 +258,76 @@ fn an_array_can_be_throttled_extended_and_rerun() {
     fixture.patch("", &rerun).unwrap();
     assert!(fixture.list("Job")[0]["status"]["conditions"][0].is_null());
 }
+
+/// Returns an array with the indexes 0 to 9.
+fn step(name: &str, annotations: &Value) -> Value {
+    let mut job = array(&json!({"completions": 10, "parallelism": 10}));
+    job["metadata"] = json!({"name": name, "annotations": annotations});
+    job
+}
+
+#[test]
+fn an_array_follows_only_existing_arrays_that_have_its_indexes() {
+    let mut fixture = cluster();
+    let first = json!({"stoa.dev/indexes": "1-9", "stoa.dev/after-success": "c"});
+    fixture.create(&step("a", &first)).unwrap();
+    let child = |name: &str, parents: &str, indexes: &str| {
+        let annotations = json!({
+            "stoa.dev/after-each": parents, "stoa.dev/indexes": indexes, "stoa.dev/after-each-uids": "forged",
+        });
+        step(name, &annotations)
+    };
+    for (job, problem) in [
+        (child("b", "b", "1"), "job/b does not exist"),
+        (child("b", "task/a", "1"), "task/a is no array"),
+        (child("b", "a,job/a", "1"), "named twice"),
+        (child("b", "", "1"), "must name 1 to 16"),
+        (child("b", "a", "0-9"), "job/a has no index 0"),
+        (child("c", "a", "1"), "form a cycle"),
+    ] {
+        assert_rejected(fixture.create(&job), problem);
+    }
+
+    fixture.create(&child("b", "job/a", "2-3")).unwrap();
+    fixture.patch("", &child("b", "job/a", "2-3")).unwrap();
+    let jobs = fixture.list("Job");
+    let recorded = &jobs[1]["metadata"]["annotations"]["stoa.dev/after-each-uids"];
+    assert_eq!(*recorded, jobs[0]["metadata"]["uid"]);
+    assert_rejected(fixture.patch("", &child("b", "x", "2-3")), "immutable");
+}
+
+#[test]
+fn a_rerun_of_indexes_forgets_only_their_results() {
+    let mut fixture = cluster();
+    fixture
+        .create(&step("x", &json!({"stoa.dev/cancel": "8,9"})))
+        .unwrap();
+    let conditions = json!([{"type": "Failed", "status": "True"}]);
+    let status =
+        json!({"completedIndexes": "0-6", "failedIndexes": "7-9", "conditions": conditions});
+    let ended = json!({"kind": "Job", "metadata": {"name": "x"}, "status": status});
+    fixture.patch("status", &ended).unwrap();
+    let rerun = |request: &str, indexes: &str| {
+        let annotations = json!({"stoa.dev/rerun": request, "stoa.dev/rerun-indexes": indexes});
+        json!({"kind": "Job", "metadata": {"name": "x", "annotations": annotations}})
+    };
+    for invalid in ["", "x", "10"] {
+        assert_rejected(
+            fixture.patch("", &rerun("1", invalid)),
+            "indexes of the array",
+        );
+    }
+
+    fixture.patch("", &rerun("1", "0")).unwrap();
+    assert_rejected(fixture.patch("", &rerun("1", "1")), "needs a new value");
+    fixture.patch("", &rerun("2", "8")).unwrap();
+    let job = fixture.list("Job").remove(0);
+    assert_eq!(job["status"]["completedIndexes"], "1-6");
+    assert_eq!(job["status"]["failedIndexes"], "7,9");
+    assert!(job["status"]["conditions"][0].is_null());
+    assert_eq!(job["metadata"]["annotations"]["stoa.dev/cancel"], "9");
+    assert_eq!(
+        job["metadata"]["annotations"]["stoa.dev/rerun-indexes"],
+        "0,8"
+    );
+}

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::kinds::run_history::RunHistory;
+use manifests::kinds::submission::Submission;
 use manifests::workload::{ArrayProgress, RERUN_ANNOTATION};
 
 use crate::array::pilot::PilotDraft;
@@ -18,6 +19,7 @@ pub(super) fn head(job: &Job, deleted: Option<&RunHistory>, cache: &WorkloadCach
     }
     let mut head = RunHistory::job_head(job.namespace(), job.name(), job.uid());
     head.metadata.owner_references = Some(vec![job.as_controller()]);
+    head.spec.items = Submission::of_job(job).and_then(|submission| submission.items);
     if let Some(deleted) = deleted {
         // The old chunks may not be collected yet, so new ones must have other names.
         head.spec.chunks = vec![String::new(); deleted.spec.chunks.len()];
@@ -35,6 +37,7 @@ pub(super) fn progress(job: &Job, head: &RunHistory) -> ArrayProgress {
     }
     ArrayProgress {
         rerun: rerun.map(str::to_owned),
+        awaited: progress.awaited,
         runs: progress.runs,
         newest_range: progress.newest_range,
         ..ArrayProgress::default()
@@ -62,6 +65,7 @@ pub(super) fn bytes(progress: &ArrayProgress) -> usize {
         .into_iter()
         .flatten()
         .map(|group| group.indexes.len())
+        .chain(progress.awaited.values().map(String::len))
         .sum()
 }
 
@@ -78,7 +82,9 @@ pub(super) fn write(
     head.spec.progress = Some(progress.clone());
     if head.metadata.uid.is_none() {
         // A user who deletes the history of a finished array wants it gone.
-        let has_news = progress.newest_range.is_some() || progress.start_failures.is_some();
+        let has_news = progress.newest_range.is_some()
+            || progress.start_failures.is_some()
+            || !progress.awaited.is_empty();
         if creates_pilots || (has_news && !crate::job::is_finished(job)) {
             plan.create(&*head);
         }

@@ -8,7 +8,9 @@ use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::run_history::RunHistory;
 use manifests::kinds::run_table::RunRow;
 use manifests::lifecycle::TaskState;
-use manifests::workload::{ARRAY_MANAGER, IndexSet, JobCancellation, RERUN_ANNOTATION};
+use manifests::workload::{
+    ARRAY_MANAGER, IndexSet, JobCancellation, RERUN_ANNOTATION, RERUN_INDEXES_ANNOTATION,
+};
 use serde_json::{Value, json};
 
 use super::pilot::{SimulatedPilot, SimulatedRun, Workload, indexes};
@@ -94,6 +96,15 @@ impl SimulatedCluster {
     pub(super) fn rerun(&mut self) {
         let annotations = json!({ JobCancellation::ANNOTATION: null, RERUN_ANNOTATION: self.now_ms().to_string() });
         let status = json!({ "failedIndexes": null, "failed": null, "conditions": null });
+        self.edit(&json!({ "metadata": { "annotations": annotations }, "status": status }));
+    }
+
+    /// Does what admission does for a rerun of these indexes, none of which has failed.
+    pub(super) fn redo(&mut self, named: &str) {
+        let annotations =
+            json!({ RERUN_INDEXES_ANNOTATION: named, RERUN_ANNOTATION: self.now_ms().to_string() });
+        let kept = indexes(self.status_text("completedIndexes")).without(&indexes(named));
+        let status = json!({ "completedIndexes": kept.to_string(), "conditions": null });
         self.edit(&json!({ "metadata": { "annotations": annotations }, "status": status }));
     }
 
@@ -262,7 +273,9 @@ impl SimulatedCluster {
     fn apply(&mut self, operation: TransactionOperation) {
         let name = operation.target.name;
         let mut body = operation.body;
-        if operation.target.resource == "jobs" {
+        if operation.target.resource == "jobs" && operation.subresource.is_none() {
+            self.edit(&body);
+        } else if operation.target.resource == "jobs" {
             self.job["status"] = body["status"].take();
             self.fixture.put("jobs", self.job.clone());
         } else if operation.target.resource == "runhistories" {
