@@ -79,6 +79,8 @@ mod log_tails;
 
 mod run_sources;
 
+mod array_files;
+
 pub(crate) mod ambient;
 
 mod edge;

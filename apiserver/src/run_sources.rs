@@ -154,7 +154,7 @@ fn read_head(view: &StoreView, namespace: &str, name: &str) -> Option<(HistoryHe
     Some((head, text(&item).contains(r#""progress":"#)))
 }
 
-fn get(view: &StoreView, namespace: &str, name: &str) -> Option<KvItem> {
+pub(crate) fn get(view: &StoreView, namespace: &str, name: &str) -> Option<KvItem> {
     view.get(&keys::object(GROUP, PLURAL, Some(namespace), name))
 }
 

@@ -1,6 +1,7 @@
 //! Internal messages between Stoa's processes that are not API objects: join, heartbeat, inventory,
 //! usage and task configuration.
 
+mod array_files;
 mod config;
 mod csi;
 mod image_archive;
@@ -13,6 +14,7 @@ mod shared_names;
 
 use serde::{Deserialize, Serialize};
 
+pub use array_files::{ArrayFilesFrame, ArrayFilesRequest, PilotRuns, UnreadIndexes};
 pub use config::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, PILOT_SCRIPTS, SealRequest,
     TaskConfigResult, config_key,

@@ -3,6 +3,7 @@
 //! They reach it through the agent's reverse tunnels (`sync/tunnels.rs`) or its HTTPS endpoint.
 //! Plain HTTP on the same port goes to `mesos_api.rs`.
 
+mod array_files;
 pub(crate) mod container;
 mod index_files;
 mod kept_runs;
@@ -21,15 +22,16 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use jiff::Timestamp;
+use manifests::wire::ArrayFilesRequest;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::run::RunDir;
@@ -194,6 +196,11 @@ fn router_with_limit(data_dir: Arc<AgentDataDir>, limit: usize) -> Router {
             get(sandbox_files::handle),
         )
         .route_layer(from_fn_with_state(state.data_dir.clone(), kept_runs::guard))
+        .route(
+            ArrayFilesRequest::PATH,
+            // A server's request may list every other index of a million.
+            post(array_files::handle).layer(DefaultBodyLimit::disable()),
+        )
         .with_state(state)
 }
 

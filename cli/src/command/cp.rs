@@ -1,7 +1,9 @@
 //! `stoa cp`: copies files to or from a task by running `tar` in it, or from the sandbox of a task
-//! that has ended.
+//! that has ended, or from those of an array's indexes.
 
+mod array;
 mod copy_path;
+mod index_dirs;
 mod sandbox;
 
 use std::fs;
@@ -28,7 +30,8 @@ use copy_path::CopyPath;
     after_help = "Write the path in the task as TASK:PATH. If TO is an existing directory, FROM is copied \
          into it; otherwise TO is the name of the copy. DIR/. copies the contents of DIR. \
          Of a task that has ended, only the sandbox is left, and PATH is relative to that. \
-         NAME_7:PATH reads the sandbox of an index of an array."
+         NAME_7:PATH reads the sandbox of an index of an array. NAME:PATH and NAME_1,5-9:PATH copy \
+         from the last success of each index to TO/INDEX/."
 )]
 pub(crate) struct Args {
     /// Source file or directory
@@ -62,17 +65,24 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     };
     match (CopyPath::parse(&args.from), CopyPath::parse(&args.to)) {
         (CopyPath::InTask(word, path), CopyPath::Local(to)) => {
+            if let Some(array) = Box::pin(array::find(&cluster, word)).await? {
+                return Box::pin(array.download(&cluster, path, to)).await;
+            }
             match Box::pin(locate(&cluster, word)).await? {
                 LastRun::Task(task) => Box::pin(peer(task).download(path, to)).await,
                 LastRun::Row(row) => Box::pin(download_row(&cluster, &row, path, to)).await,
             }
         }
         (CopyPath::Local(from), CopyPath::InTask(word, path)) => {
+            // The files could reach the next index of a pilot.
+            let refusal = CliError::new(format!("cannot copy into {word}"))
+                .hint("give an array its input with `stoa run --send`, or in a shared directory");
+            if Box::pin(array::find(&cluster, word)).await?.is_some() {
+                return Err(refusal);
+            }
             match Box::pin(locate(&cluster, word)).await? {
                 LastRun::Task(task) => peer(task).upload(from, path).await,
-                // The files could reach the next index of its pilot.
-                LastRun::Row(_) => Err(CliError::new(format!("cannot copy into {word}"))
-                    .hint("give an array its input in a shared directory or a volume")),
+                LastRun::Row(_) => Err(refusal),
             }
         }
         (CopyPath::Local(_), CopyPath::Local(_)) => {
@@ -283,18 +293,9 @@ fn unpack(mut archive: ChunkReader, name: &str, target: &Path) -> io::Result<()>
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    let staging = CopyStagingDir(staging_parent.join(format!(".stoa-cp-{}", std::process::id())));
-    fs::create_dir_all(staging_parent)?;
-    fs::create_dir(&staging.0)?;
+    let staging = CopyStagingDir::create(staging_parent)?;
     tar::Archive::new(&mut archive).unpack(&staging.0)?;
-    // `tar` pads its last block, and only then reports whether it could read everything.
-    let rest = io::copy(&mut archive, &mut io::sink())?;
-    // The reader stops within the end marker. It also accepts an archive that lacks one.
-    if rest == 0 {
-        return Err(io::Error::other(
-            "the transfer ended early; try again, or see the log of the task's agent",
-        ));
-    }
+    require_end_marker(&mut archive)?;
     let found = match name {
         "." => staging.0.clone(),
         name => staging.0.join(name),
@@ -307,8 +308,30 @@ fn unpack(mut archive: ChunkReader, name: &str, target: &Path) -> io::Result<()>
     }
 }
 
+/// Reads what follows the entries of an archive.
+fn require_end_marker(archive: &mut impl Read) -> io::Result<()> {
+    // `tar` pads its last block, and only then reports whether it could read everything.
+    let rest = io::copy(archive, &mut io::sink())?;
+    // The reader stops within the end marker. It also accepts an archive that lacks one.
+    if rest == 0 {
+        return Err(io::Error::other(
+            "the transfer ended early; try again, or see the log of the task's agent",
+        ));
+    }
+    Ok(())
+}
+
 /// A staging directory that is removed on drop.
 struct CopyStagingDir(PathBuf);
+
+impl CopyStagingDir {
+    fn create(parent: &Path) -> io::Result<Self> {
+        let staging = Self(parent.join(format!(".stoa-cp-{}", std::process::id())));
+        fs::create_dir_all(parent)?;
+        fs::create_dir(&staging.0)?;
+        Ok(staging)
+    }
+}
 
 impl Drop for CopyStagingDir {
     fn drop(&mut self) {

@@ -21,6 +21,9 @@ use crate::{ambient, output};
 /// A million rows have a thousand chunks. This many requests at a time hide the round trips.
 const CHUNK_REQUESTS_MAX: usize = 6;
 
+/// Each run may have another message, so only those of a few indexes are kept.
+pub(super) const DETAILED_INDEXES_MAX: i32 = 100;
+
 /// Returns a head. One that does not exist has no rows.
 pub(super) async fn head(cluster: &ClusterConnection, name: &str) -> CliResult<RunHistory> {
     let head = get_head(cluster, name).await;
@@ -88,7 +91,7 @@ impl<'a> RowFilter<'a> {
 }
 
 /// Returns the runs of a history, and those that its pilots among `tasks` have yet to record. Only the
-/// runs of a single index have their messages.
+/// runs of up to [`DETAILED_INDEXES_MAX`] indexes have their messages.
 ///
 /// A row moves from its pilot to the head, and from there to a chunk. So the caller must have read
 /// the tasks before the head. Otherwise a row could move past the reader.
@@ -99,7 +102,10 @@ pub(super) async fn read_runs(
     filter: RowFilter<'_>,
 ) -> CliResult<RunSet> {
     let mut runs = RunSet::new(head.name_any());
-    runs.keeps_messages = filter.indexes.is_some_and(|indexes| indexes.count() == 1);
+    runs.items.clone_from(&head.spec.items);
+    runs.keeps_messages = filter
+        .indexes
+        .is_some_and(|indexes| indexes.count() <= DETAILED_INDEXES_MAX);
     let requests = futures::stream::iter(filter.chunk_numbers(head)).map(|number| async move {
         let path = object_path(cluster, &head.chunk_name(number));
         let chunk = why::get::<RunHistory>(cluster.client(), &path).await;
@@ -161,7 +167,7 @@ fn collection_path(cluster: &ClusterConnection) -> String {
     format!("/apis/{API_VERSION}/namespaces/{namespace}/runhistories")
 }
 
-fn object_path(cluster: &ClusterConnection, name: &str) -> String {
+pub(super) fn object_path(cluster: &ClusterConnection, name: &str) -> String {
     format!("{}/{}", collection_path(cluster), path_segment(name))
 }
 

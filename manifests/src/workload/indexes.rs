@@ -136,6 +136,17 @@ impl IndexSet {
         self.gaps(completions).flat_map(|(start, end)| start..end)
     }
 
+    /// Returns the set for a message. A long one is cut, and followed by its size.
+    #[must_use]
+    pub fn abbreviated(&self) -> String {
+        const BYTES_MAX: usize = 200;
+        let list = self.to_string();
+        match list.get(..BYTES_MAX).and_then(|part| part.rsplit_once(',')) {
+            Some((first, _)) => format!("{first},... ({} indexes)", self.count()),
+            None => list,
+        }
+    }
+
     fn gaps(&self, completions: i32) -> impl Iterator<Item = (i32, i32)> {
         let starts = [0].into_iter().chain(self.0.iter().map(|range| range.1));
         let ends = self.0.iter().map(|range| range.0).chain([completions]);

@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::digest::{Context, SHA256};
 
-pub use self::pack::{COPY_DEPTH_MAX, pack, pack_copy, pack_empty_copy};
+pub use self::pack::{COPY_DEPTH_MAX, pack, pack_copy, pack_copy_below, pack_empty_copy};
 pub use self::unpack::{VolumeUnpackRules, unpack};
 use crate::layer_entry::DEFAULT_ACL;
 

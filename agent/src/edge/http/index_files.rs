@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 /// Why a run's files cannot be sent.
 #[derive(Debug, thiserror::Error)]
-enum IndexFilesError {
+pub(super) enum IndexFilesError {
     #[error("the agent has no record of this run of the index; it may have been collected")]
     UnknownRun,
     #[error("the agent has removed the run's files for lack of disk space")]
@@ -44,10 +44,10 @@ fn find(
     sandbox: PathBuf,
     id: IndexRunId,
 ) -> Result<Option<PathBuf>, IndexFilesError> {
-    if dir.has_removed_index_files(id)? {
+    if dir.removed_index_files()?.contains(&id) {
         return Err(IndexFilesError::Removed);
     }
-    // The journal is long, and a copy of a whole array asks for each of its indexes.
+    // The journal is long, so it is read last.
     let moved = dir.index_files(id);
     if moved.try_exists()? {
         return Ok(Some(moved));

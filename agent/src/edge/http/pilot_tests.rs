@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, symlink};
 
 use axum::http::Request;
 use http_body_util::BodyExt;
-use manifests::wire::IndexLogHeader;
+use manifests::wire::{ArrayFilesFrame, IndexLogHeader};
 use runtime::edge::files::journal::{self, JournalWriter};
 use runtime::pilot::{IndexExit, IndexRunId};
 use runtime::{ExitCause, LogRotation, RunExit, RunSpec};
@@ -65,7 +65,6 @@ impl TestPilot {
             id: IndexRunId { index, run },
             exit: RunExit::new(cause, Some(1), 2),
             killed: None,
-            cpu_us: None,
         };
         self.writer.end(&exit).unwrap();
     }
@@ -259,4 +258,60 @@ async fn an_archive_has_the_files_of_one_run() {
     let removed = pilot.get("files/archive?path=/&index=1&run=0").await;
     assert_eq!(removed.status(), StatusCode::GONE);
     assert_eq!(pilot.archive("path=/&index=0&run=0").await, [""]);
+}
+
+/// Returns the names of the entries, and what cannot be read.
+async fn array_files(pilot: &TestPilot, namespace: &str) -> (Vec<String>, Vec<String>) {
+    let runs = serde_json::json!([{"uid": "u", "attempt": 0, "run": 0, "indexes": "1-6"}]);
+    let request = serde_json::json!({"namespace": namespace, "path": "/out/in", "runs": runs});
+    let request = Request::post(ArrayFilesRequest::PATH).body(Body::from(request.to_string()));
+    let response = router(pilot.data_dir.clone()).oneshot(request.unwrap());
+    let bytes = body(response.await.unwrap()).await;
+
+    let mut rest = bytes.as_slice();
+    let mut entries = Vec::new();
+    let mut unread = Vec::new();
+    loop {
+        let length = rest.iter().position(|byte| *byte == b'\n').unwrap();
+        match serde_json::from_slice(rest.split_off(..=length).unwrap()).unwrap() {
+            ArrayFilesFrame::Entries(length) => {
+                entries.extend_from_slice(rest.split_off(..length as usize).unwrap());
+            }
+            ArrayFilesFrame::Unread(cause) => {
+                unread.push(format!("{}: {}", cause.indexes, cause.message));
+            }
+            ArrayFilesFrame::End => break,
+        }
+    }
+    let mut archive = tar::Archive::new(entries.as_slice());
+    let entries = archive.entries().unwrap().map(Result::unwrap);
+    let names = entries.map(|entry| entry.path().unwrap().display().to_string());
+    (names.collect(), unread)
+}
+
+#[tokio::test]
+async fn an_arrays_archive_goes_on_after_a_run_that_cannot_be_read() {
+    let pilot = TestPilot::new();
+    let id = |index| IndexRunId { index, run: 0 };
+    let files = |index| pilot.dir.index_files(id(index));
+    for index in [1, 3, 4, 5] {
+        fs::create_dir_all(files(index)).unwrap();
+    }
+    fs::write(files(1).join("out"), "").unwrap();
+    pilot.dir.remove_index_files(&[id(3)]).unwrap();
+    symlink("../6.0/out", files(4).join("out")).unwrap();
+    fs::create_dir_all(files(6).join("out/in")).unwrap();
+    symlink("/etc", files(6).join("out/in/link")).unwrap();
+
+    let (names, unread) = array_files(&pilot, "team").await;
+    assert_eq!(names, ["1/", "2/", "5/", "6/", "6/in/", "6/in/link"]);
+    let expected = [
+        "3: the agent has removed the run's files for lack of disk space",
+        "4: /out/in leads out of the sandbox",
+    ];
+    assert_eq!(unread, expected);
+
+    let (names, unread) = array_files(&pilot, "other").await;
+    assert!(names.is_empty());
+    assert!(unread[0].starts_with("1-6: this agent has no such run"));
 }

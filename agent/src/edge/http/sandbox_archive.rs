@@ -27,12 +27,12 @@ pub(super) const STREAMS: u32 = COPY_DEPTH_MAX as u32 / 4;
 const MEDIA_TYPE: &str = "application/x-tar";
 
 /// Small files share a chunk.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Streams the archive of the parameter `path`. After a failure, the archive has no end marker.
 pub(super) async fn handle(scope: SandboxScope, query: Option<&str>) -> Response {
     let path = files::query_value(query, "path").unwrap_or_default();
-    let (sender, mut chunks) = mpsc::channel(1);
+    let (sender, chunks) = mpsc::channel(1);
     let started = files::blocking(move || {
         let (dir, name) = open_parent(&scope, &path)?;
         // A slow client would keep a thread of the pool from starting tasks.
@@ -48,9 +48,13 @@ pub(super) async fn handle(scope: SandboxScope, query: Option<&str>) -> Response
     if let Err(refused) = started.await {
         return refused.map(Body::new);
     }
+    ([(CONTENT_TYPE, MEDIA_TYPE)], body(chunks)).into_response()
+}
+
+/// Returns a body of what a thread sends.
+pub(super) fn body(mut chunks: mpsc::Receiver<Bytes>) -> Body {
     let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
-    let body = Body::from_stream(chunks.map(Ok::<_, Infallible>));
-    ([(CONTENT_TYPE, MEDIA_TYPE)], body).into_response()
+    Body::from_stream(chunks.map(Ok::<_, Infallible>))
 }
 
 /// Answers as [`handle`] does for an empty sandbox, which gets the mode and the times of `like`.
@@ -67,7 +71,7 @@ pub(super) fn empty(like: &Path, query: Option<&str>) -> Result<Response, (Statu
 }
 
 /// Returns the directory that has the path's last component, and that component.
-fn open_parent(scope: &SandboxScope, path: &str) -> io::Result<(File, CString)> {
+pub(super) fn open_parent(scope: &SandboxScope, path: &str) -> io::Result<(File, CString)> {
     let (dir, name) = match path.rsplit_once('/') {
         // Only the scope may resolve `..`, which could lead out of the sandbox.
         Some((_, "" | "..")) | None => (path, "."),

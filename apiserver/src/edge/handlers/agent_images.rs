@@ -3,6 +3,7 @@
 
 use axum::extract::Request;
 use axum::response::Response;
+use bytes::Bytes;
 use http::{HeaderMap, Method, header};
 use manifests::kinds::GROUP;
 use objects::status::StatusError;
@@ -45,7 +46,7 @@ pub(crate) async fn handle(
     };
     let path = format!("/v1/images?{query}");
     let headers = HeaderMap::new();
-    let sent = agent_proxy::send_to_agent(context, &info, agent, (&method, &path, &headers));
+    let sent = agent_proxy::send_to_agent(context, agent, (&method, &path, &headers), Bytes::new());
     let (head, body) = sent.await?.into_parts();
     if !head.status.is_success() {
         let text = agent_proxy::error_text(body).await;

@@ -68,7 +68,7 @@ pub(crate) async fn handle(
     if info.path.is_pod() {
         path += &pod_container::container_query(&task, &info.params)?;
     }
-    let opened = match call_agent(context, &info, agent, (&path, &HeaderMap::new())).await {
+    let opened = match call_agent(context, agent, (&path, &HeaderMap::new())).await {
         Ok(response) if response.status().is_success() => Ok(response),
         Ok(response) => {
             let code = response.status().as_u16();
@@ -151,12 +151,8 @@ pub(crate) fn task_agent<'a>(task: &'a Value, name: &str) -> Result<&'a str, Sta
 }
 
 /// Fetches an agent's metrics.
-pub(crate) async fn metrics(
-    context: &ApiContext,
-    info: &RequestInfo,
-    agent: &str,
-) -> Result<Response, StatusError> {
-    let (head, body) = call_agent(context, info, agent, ("/metrics", &HeaderMap::new()))
+pub(crate) async fn metrics(context: &ApiContext, agent: &str) -> Result<Response, StatusError> {
+    let (head, body) = call_agent(context, agent, ("/metrics", &HeaderMap::new()))
         .await?
         .into_parts();
     if !head.status.is_success() {
@@ -188,27 +184,27 @@ pub(crate) async fn read_response(
 /// Sends a GET for this path to an agent, and waits for the response headers.
 pub(crate) async fn call_agent(
     context: &ApiContext,
-    info: &RequestInfo,
     agent: &str,
     (path, headers): (&str, &HeaderMap),
 ) -> Result<http::Response<Incoming>, StatusError> {
-    send_to_agent(context, info, agent, (&Method::GET, path, headers)).await
+    let request = (&Method::GET, path, headers);
+    send_to_agent(context, agent, request, Bytes::new()).await
 }
 
-/// Like [`call_agent`], for any idempotent method.
+/// Like [`call_agent`], for any idempotent request.
 pub(crate) async fn send_to_agent(
     context: &ApiContext,
-    info: &RequestInfo,
     agent: &str,
     request: (&Method, &str, &HeaderMap),
+    body: Bytes,
 ) -> Result<http::Response<Incoming>, StatusError> {
-    let object = get(context, info, "agents", Some(agent)).await?;
+    let object = get_in(context, None, (GROUP, "agents"), Some(agent)).await?;
     let unreachable = |error: &str| {
         StatusError::unavailable(format!("agent \"{agent}\" does not respond: {error}"))
     };
     // A stopped agent process keeps its connections, so this needs a time limit.
     let address = str_at(&object, "/status/address");
-    let pending = context.agents.send(agent, address, request);
+    let pending = context.agents.send(agent, address, request, body);
     let responded = tokio::time::timeout(context.limits.request_timeout, pending).await;
     let responded = responded.map_err(|late| unreachable(&late.to_string()))?;
     responded.map_err(|error| unreachable(&error))

@@ -129,21 +129,22 @@ pub(super) fn check_users<'a>(
     let Some((relation, account)) = users.find(|(_, user)| *user != info.user.name) else {
         return Ok(());
     };
-    let any_user = RequestAttributes {
-        namespace: info.path.namespace.clone().unwrap_or_default(),
-        ..attributes("use", AGENT_USERS, "")
-    };
-    if context
-        .engine
-        .authorizer()
-        .allow_reason(&info.user, &any_user)
-        .is_some()
-    {
+    if acts_for_any_user(context, info) {
         return Ok(());
     }
     Err(StatusError::forbidden_text(format!(
         "the task {relation} of {account}, so only that user and administrators may enter it or read its files"
     )))
+}
+
+/// Whether the user may run commands as anybody in the namespace, so that nothing there is private from her.
+pub(super) fn acts_for_any_user(context: &ApiContext, info: &RequestInfo) -> bool {
+    let any_user = RequestAttributes {
+        namespace: info.path.namespace.clone().unwrap_or_default(),
+        ..attributes("use", AGENT_USERS, "")
+    };
+    let authorizer = context.engine.authorizer();
+    authorizer.allow_reason(&info.user, &any_user).is_some()
 }
 
 /// Connects the client's WebSocket to this path of an agent. `failure` converts the code and text with
@@ -174,7 +175,7 @@ pub(crate) async fn proxy_session(
     switch.enable_keepalive().map_err(StatusError::internal)?;
 
     let headers = forwarded_headers(request.headers());
-    let mut upstream = agent_proxy::call_agent(context, &info, agent, (path, &headers)).await?;
+    let mut upstream = agent_proxy::call_agent(context, agent, (path, &headers)).await?;
     if upstream.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (head, body) = upstream.into_parts();
         let text = agent_proxy::error_text(body).await;

@@ -63,7 +63,7 @@ pub(super) async fn handle(
             &json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}),
         ));
     }
-    let (head, body) = agent_proxy::call_agent(context, info, name, (page, &HeaderMap::new()))
+    let (head, body) = agent_proxy::call_agent(context, name, (page, &HeaderMap::new()))
         .await?
         .into_parts();
     if !head.status.is_success() {

@@ -2,7 +2,11 @@
 //! the agent that keeps them.
 //!
 //! The parameters `uid` and `attempt` select the row's source. The agent's name and the users who may
-//! read the files come from the store, never from the request.
+//! read the files come from the store, never from the request. An archive without `uid` is that of an array.
+
+mod array_archive;
+
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -53,7 +57,7 @@ pub(super) fn part(path: &ResourcePath) -> Option<RowPart> {
 
 /// Forwards the request to the source's agent and streams its response.
 pub(super) async fn handle(
-    context: &ApiContext,
+    context: &Arc<ApiContext>,
     part: RowPart,
     info: RequestInfo,
     request: Request,
@@ -61,6 +65,9 @@ pub(super) async fn handle(
     if info.verb != "get" {
         let resource = GroupResource::new(GROUP, PLURAL);
         return Err(StatusError::method_not_allowed(&resource, info.verb));
+    }
+    if part == RowPart::Archive && info.params.other("uid").is_none() {
+        return Box::pin(array_archive::handle(context, info)).await;
     }
     let socket = websocket::upgrade_request(&request)?;
     let selector = SourceSelector::new(&info.path, &info.params)?;
@@ -123,18 +130,34 @@ async fn archive(
     source: &RunSource,
 ) -> Result<Response, StatusError> {
     let file = sandbox_files::requested_path(&info.params);
-    let users = source.private_to.iter();
-    let users = users.map(|user| ("had the account or the variables", user.as_str()));
-    exec::check_users(context, &info, users)?;
-    if source.is_pod {
-        let options = sandbox_files::exec_options("archive", &file);
-        exec::admit_for_pod(context, &info, &source.task, ("exec", options)).await?;
-    }
+    let pods = Vec::from_iter(source.is_pod.then(|| source.task.clone()));
+    admit_archive(context, &info, &file, &source.private_to, &pods).await?;
 
     let mut query = agent_proxy::passed_query(&["index", "run"], &info.params)?;
     query += &format!("&path={}", sandbox_files::percent_encode(&file));
     let response = call_agent(context, &info, source, "files/archive", &query).await?;
     sandbox_files::relay(context, info, &source.task, &file, response).await
+}
+
+/// Refuses the files of runs that are private to other users, or that admission denies for one of the Pods.
+async fn admit_archive(
+    context: &ApiContext,
+    info: &RequestInfo,
+    file: &str,
+    private_to: &[String],
+    pods: &[String],
+) -> Result<(), StatusError> {
+    let relation = "had the account, the variables or the files";
+    exec::check_users(
+        context,
+        info,
+        private_to.iter().map(|user| (relation, user.as_str())),
+    )?;
+    for pod in pods {
+        let options = sandbox_files::exec_options("archive", file);
+        exec::admit_for_pod(context, info, pod, ("exec", options)).await?;
+    }
+    Ok(())
 }
 
 /// Requests a page of the source's run. `query` is empty or starts with `&`.
@@ -156,7 +179,7 @@ async fn call_agent(
     let uid = sandbox_files::percent_encode(&source.uid);
     let attempt = source.attempt;
     let path = format!("/v1/tasks/{uid}/{attempt}/{page}?namespace={namespace}{query}");
-    match agent_proxy::call_agent(context, info, agent, (&path, &HeaderMap::new())).await {
+    match agent_proxy::call_agent(context, agent, (&path, &HeaderMap::new())).await {
         Err(failure) if failure.code() == 404 => Err(failure.map_messages(|_| {
             format!("the log and the files of task \"{task}\" were on agent \"{agent}\", which has been deleted")
         })),
@@ -168,7 +191,7 @@ async fn call_agent(
 #[derive(Debug)]
 struct FoundSource {
     source: RunSource,
-    /// Whether the agent is that of a later attempt.
+    /// Whether the task has a later attempt.
     is_earlier_attempt: bool,
 }
 
@@ -233,10 +256,10 @@ impl SourceSelector {
                 )
             }));
         };
-        // A Task does not record the agents of its earlier attempts. Often it is that of the last.
         let mut source = source.clone();
-        let is_earlier_attempt = source.agent.is_none();
-        if is_earlier_attempt {
+        let is_earlier_attempt = sources.iter().any(|other| other.attempt > source.attempt);
+        // An attempt from before an upgrade lacks its agent. Often it is that of the last.
+        if source.agent.is_none() {
             source.agent = sources.iter().find_map(|other| other.agent.clone());
         }
         Ok(FoundSource {

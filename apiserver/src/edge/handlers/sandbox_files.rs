@@ -51,8 +51,7 @@ pub(super) async fn handle(
     let agent = agent_proxy::task_agent(&task, name)?;
     let run = agent_proxy::run_path(&task, &info.params)?;
     let path = format!("{run}/files/{page}?{query}");
-    let response =
-        agent_proxy::call_agent(context, &info, agent, (&path, &HeaderMap::new())).await?;
+    let response = agent_proxy::call_agent(context, agent, (&path, &HeaderMap::new())).await?;
     relay(context, info, name, &file, response).await
 }
 

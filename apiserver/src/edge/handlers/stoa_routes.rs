@@ -246,7 +246,7 @@ async fn handle_agent_route(
         ("get", Some(agent), Some("relay")) => {
             tunnels::relay::handle(context, agent, &info, request).await
         }
-        ("get", Some(agent), Some("metrics")) => agent_proxy::metrics(context, &info, agent).await,
+        ("get", Some(agent), Some("metrics")) => agent_proxy::metrics(context, agent).await,
         ("create" | "get" | "delete", Some(agent), Some("images")) => {
             let agent = agent.to_owned();
             agent_images::handle(context, info, &agent, request).await

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use bytes::Bytes;
 use client::edge::dialler::{self, DialledStream};
 use futures::FutureExt;
 use futures::future::select_ok;
@@ -69,12 +70,13 @@ impl AgentProxy {
         agent: &str,
         address: Option<&str>,
         (method, path, headers): (&Method, &str, &HeaderMap),
+        body: Bytes,
     ) -> Result<Response<Incoming>, String> {
         let tunnels = self.tunnels.entry(agent);
         let mut errors = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
             let request = Request::builder().method(method).uri(path);
-            let request = request.body(Body::empty());
+            let request = request.body(Body::from(body.clone()));
             let mut request = request.map_err(|error| format!("{path}: {error}"))?;
             request.headers_mut().clone_from(headers);
             match Box::pin(self.connect(&tunnels, agent, address)).await {

@@ -74,10 +74,10 @@ pub(super) fn download_target(name: &str, to: &Path) -> CliResult<PathBuf> {
     Ok(target)
 }
 
-/// `NAME` or `task/NAME`.
+/// `NAME`, `task/NAME` or `job/NAME`.
 fn is_task(word: &str) -> bool {
     let name = word.split_once('/').map_or(word, |(kind, name)| {
-        if kind.starts_with("task") || kind == "tk" {
+        if kind.starts_with("task") || matches!(kind, "tk" | "job") {
             name
         } else {
             ""
@@ -109,6 +109,7 @@ mod tests {
         for (word, expected) in [
             ("web:/etc/hosts", CopyPath::InTask("web", "/etc/hosts")),
             ("task/web:a:b", CopyPath::InTask("task/web", "a:b")),
+            ("job/a_1,5:out", CopyPath::InTask("job/a_1,5", "out")),
             ("web:.", CopyPath::InTask("web", ".")),
             ("./web:x", CopyPath::Local(Path::new("./web:x"))),
             ("/a:b", CopyPath::Local(Path::new("/a:b"))),

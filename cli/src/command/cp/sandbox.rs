@@ -70,10 +70,7 @@ pub(super) async fn open_row_archive(
     row: &LastRow,
     path: &str,
 ) -> CliResult<ArchiveBody> {
-    let outside = || CliError::new(format!("{path} is outside the run's sandbox"));
-    let hint = "give a path relative to $STOA_SANDBOX, or . for all of it";
-    let inner = in_sandbox(path).ok_or_else(|| outside().hint(hint))?;
-    let mut route = with_query("archive", &[("path", inner.trim_end_matches('/'))]);
+    let mut route = with_query("archive", &[("path", in_row_sandbox(path)?)]);
     if row.origin.source.is_pilot
         && let Some(index) = row.run.index
     {
@@ -84,6 +81,14 @@ pub(super) async fn open_row_archive(
     let response = response.map_err(|error| cluster.to_cli_error(error))?;
     let body = response.into_body().into_data_stream();
     Ok(body.map(|chunk| chunk.map_err(io::Error::other)).boxed())
+}
+
+/// Returns the parameter `path` for the archive of a history.
+pub(super) fn in_row_sandbox(path: &str) -> CliResult<&str> {
+    let outside = || CliError::new(format!("{path} is outside the run's sandbox"));
+    let hint = "give a path relative to $STOA_SANDBOX, or . for all of it";
+    let inner = in_sandbox(path).ok_or_else(|| outside().hint(hint))?;
+    Ok(inner.trim_end_matches('/'))
 }
 
 /// Fails if the agent has removed files that the copy of `path` should have. The status is written after

@@ -12,6 +12,8 @@ use manifests::workload::IndexSet;
 #[derive(Debug, Default)]
 pub(in crate::command) struct RunSet {
     head: String,
+    /// The name of the Upload with the items of the indexes.
+    pub(in crate::command) items: Option<String>,
     origins: Vec<RunOrigin>,
     /// The positions in `origins` of the attempts of each task.
     origins_by_uid: BTreeMap<String, Vec<u32>>,
@@ -203,6 +205,10 @@ impl RunSet {
             let source = &origins[run.origin as usize].source;
             run.measures[0] != UNKNOWN && !source.uid.is_empty()
         });
+    }
+
+    pub(in crate::command) fn head_name(&self) -> &str {
+        &self.head
     }
 
     pub(in crate::command) fn runs(&self) -> &[StoredRun] {

@@ -298,13 +298,17 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
         .chain(["files/browse", "files/download?path=stdout"]);
     let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
-    let of_usage = ["usage", "usage/tasks", "usage/agents", "usage/pools"].map(str::to_owned);
+    let of_usage = ["", "/tasks", "/users", "/agents", "/pools"].map(|of| format!("usage{of}"));
     let routes = of_tasks.chain(of_cluster).chain(of_usage);
     let routes = routes.chain(
         [
             "resourcepools/default/whatif?weight=2",
             "runhistories/x/log?uid=u",
             "runhistories/x/archive?uid=u&path=stdout",
+            "runhistories/x/archive?path=stdout",
+            "uploadrequests",
+            "uploads/x/chunk?sha256=0",
+            "uploads/x/chunk?local=true",
             "frameworks/x/scores",
             "frameworks/x/scores?agents=all",
         ]

@@ -24,7 +24,7 @@ pub(super) async fn check(admin: &Client, client: &IsolationClient) -> TestResul
         let task = connect::get_json(admin, &path).await?;
         let uid = task["metadata"]["uid"].as_str().unwrap();
         let sources = json!([{"task": "x", "uid": uid, "agent": task["spec"]["agent"]}]);
-        create(admin, &histories, &history(namespace, sources)).await?;
+        create(admin, &histories, &history(namespace, sources.clone())).await?;
 
         for page in ["log?", "archive?path=stdout&"] {
             // The history `x` does not name the task, and the task is no pilot.
@@ -36,6 +36,27 @@ pub(super) async fn check(admin: &Client, client: &IsolationClient) -> TestResul
                 let is_right = code == expected && (code != 200 || response.contains(MARKER_OF_B));
                 error::ensure(is_right, || format!("{request:?}: {code} {response}"))?;
             }
+        }
+
+        // As the head of an array, also for a run that is private to another user.
+        for (suffix, users, expected) in
+            [("all", json!([]), expected), ("own", json!(["eve"]), 403)]
+        {
+            let name = format!("{namespace}-{suffix}");
+            let mut head = history(&name, sources.clone());
+            head["spec"]["progress"] = json!({});
+            let runs = &mut head["spec"]["runs"];
+            runs["sources"][0]["privateTo"] = users;
+            runs["results"] = json!([{"state": "Finished"}]);
+            runs["rows"] = json!("1,0,0,0,0,1,,\n");
+            create(admin, &histories, &head).await?;
+
+            let request = IsolationRequest::get(format!("{histories}/{name}/archive?path=."));
+            let (code, response) = client.send(&request).await?;
+            check_no_marker(&request, &response)?;
+            error::ensure(code == expected, || {
+                format!("{request:?}: {code} {response}")
+            })?;
         }
     }
     Ok(())

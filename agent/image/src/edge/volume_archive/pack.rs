@@ -82,6 +82,43 @@ pub fn pack_copy(dir: &File, name: &CStr, out: &mut dyn Write) -> io::Result<()>
     packer.write_end()
 }
 
+/// Writes the directory `top`, and in it what [`pack_copy`] would for the source, if there is one. There
+/// is no end marker. Unless `out` has failed, other entries can follow even after an error.
+///
+/// # Errors
+/// As for [`pack_copy`].
+pub fn pack_copy_below(
+    top: &str,
+    modified_s: u64,
+    source: Option<(&File, &CStr)>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let mut header = tar::Header::new_ustar();
+    header.set_path(format!("{top}/"))?;
+    header.set_entry_type(EntryType::Directory);
+    header.set_mode(0o755);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(0);
+    header.set_mtime(modified_s);
+    header.set_cksum();
+    out.write_all(header.as_bytes())?;
+    let Some((dir, name)) = source else {
+        return Ok(());
+    };
+
+    let mut omit = |_: &Path, _: &str| {};
+    let mut packer = VolumePacker::new(ArchivePurpose::Copy, dir, out, &mut omit)?;
+    if name == c"." {
+        return packer.write_contents(Dir::read_from(dir)?, PathBuf::from(top));
+    }
+    let path = Path::new(top).join(OsStr::from_bytes(name.to_bytes()));
+    match packer.write_entry(dir.as_fd(), name, &path)? {
+        Some(inner) => packer.write_contents(inner, path),
+        None => Ok(()),
+    }
+}
+
 /// Writes what [`pack_copy`] would for `.`, if `dir` were empty.
 ///
 /// # Errors
@@ -198,10 +235,12 @@ impl<'a> VolumePacker<'a> {
 
     fn omission(&self, found: &Metadata) -> Option<&'static str> {
         let kind = found.file_type();
+        // The character device 0:0 is a whiteout of overlayfs, which any user may create. In a
+        // sandbox, it stands for a sent file that the run has deleted.
+        let keeps_whiteout = found.rdev() == 0 && self.purpose == ArchivePurpose::Volume;
         if kind.is_socket() {
             Some("a socket")
-        } else if kind.is_block_device() || (kind.is_char_device() && found.rdev() != 0) {
-            // The character device 0:0 is a whiteout of overlayfs, which any user may create.
+        } else if kind.is_block_device() || (kind.is_char_device() && !keeps_whiteout) {
             Some("a device node")
         } else {
             (kind.is_dir() && found.dev() != self.device).then_some("another file system")
@@ -283,12 +322,20 @@ impl<'a> VolumePacker<'a> {
             ))?;
             self.out.write_all(&map)?;
         }
+        let mut unreadable = None;
         for mut rest in extents {
             while !rest.is_empty() {
                 let wanted = (rest.end - rest.start).min(BUFFER_BYTES as u64) as usize;
-                let mut count = file.read_at(&mut self.buffer[..wanted], rest.start)?;
+                let mut count = 0;
+                if unreadable.is_none() {
+                    match file.read_at(&mut self.buffer[..wanted], rest.start) {
+                        Ok(read) => count = read,
+                        Err(error) if self.purpose == ArchivePurpose::Volume => return Err(error),
+                        Err(error) => unreadable = Some(error),
+                    }
+                }
                 if count == 0 {
-                    // A task has truncated the file, but the header is already sent.
+                    // The file is unreadable or a task has truncated it, but the header is already sent.
                     self.buffer.fill(0);
                     count = wanted;
                 }
@@ -296,7 +343,8 @@ impl<'a> VolumePacker<'a> {
                 rest.start += count as u64;
             }
         }
-        self.out.write_all(padding(stored))
+        self.out.write_all(padding(stored))?;
+        unreadable.map_or(Ok(()), Err)
     }
 }
 

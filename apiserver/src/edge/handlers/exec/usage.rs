@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::response::Response;
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http_body_util::{BodyExt, Limited};
@@ -147,9 +148,8 @@ pub(crate) async fn fetch(
     address: Option<&str>,
 ) -> Result<AgentUsage, String> {
     let headers = HeaderMap::new();
-    let response = context
-        .agents
-        .send(name, address, (&http::Method::GET, "/v1/usage", &headers));
+    let request = (&http::Method::GET, "/v1/usage", &headers);
+    let response = context.agents.send(name, address, request, Bytes::new());
     let (head, body) = response.await?.into_parts();
     if !head.status.is_success() {
         let code = head.status.as_u16();

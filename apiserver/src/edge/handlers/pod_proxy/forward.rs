@@ -42,6 +42,7 @@ async fn connect(agents: &AgentProxy, to: &TaskPort) -> Result<DuplexStream, Str
             &to.agent,
             to.agent_address.as_deref(),
             (&http::Method::GET, &path, &headers),
+            Bytes::new(),
         )
         .await;
     let response = response.map_err(failed)?;

@@ -24,14 +24,9 @@ impl RunDir {
     /// Lists the runs of a pilot's indexes that have [`Self::index_files`].
     pub fn indexes_with_files(&self) -> impl Iterator<Item = IndexRunId> + use<> {
         let entries = fs::read_dir(self.0.join("indexes")).into_iter().flatten();
-        entries.flatten().filter_map(|entry| {
-            let name = entry.file_name();
-            let (index, run) = name.to_str()?.split_once('.')?;
-            Some(IndexRunId {
-                index: index.parse().ok()?,
-                run: run.parse().ok()?,
-            })
-        })
+        entries
+            .flatten()
+            .filter_map(|entry| parse_run(entry.file_name().to_str()?))
     }
 
     /// Removes the files of these runs, and records that they had some.
@@ -52,13 +47,24 @@ impl RunDir {
         removed.and(recorded.or_else(|_disk_full| record()))
     }
 
-    /// Whether [`Self::remove_index_files`] has removed the files of this run.
-    pub fn has_removed_index_files(&self, id: IndexRunId) -> io::Result<bool> {
-        match fs::read_to_string(self.0.join(REMOVED_INDEXES)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            text => Ok(text?.contains(&format!("\n{}", line(id)))),
-        }
+    /// Returns the runs whose files [`Self::remove_index_files`] has removed.
+    pub fn removed_index_files(&self) -> io::Result<Vec<IndexRunId>> {
+        let text = match fs::read_to_string(self.0.join(REMOVED_INDEXES)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            text => text?,
+        };
+        let names = text.lines().filter_map(|line| line.strip_suffix(';'));
+        Ok(names.filter_map(parse_run).collect())
     }
+}
+
+/// Parses `INDEX.RUN`.
+fn parse_run(name: &str) -> Option<IndexRunId> {
+    let (index, run) = name.split_once('.')?;
+    Some(IndexRunId {
+        index: index.parse().ok()?,
+        run: run.parse().ok()?,
+    })
 }
 
 /// The semicolon tells a whole line from the start of a longer one.
@@ -80,7 +86,6 @@ mod tests {
         }
         dir.remove_index_files(&[second]).unwrap();
         assert_eq!(Vec::from_iter(dir.indexes_with_files()), [first]);
-        assert!(dir.has_removed_index_files(second).unwrap());
-        assert!(!dir.has_removed_index_files(first).unwrap());
+        assert_eq!(dir.removed_index_files().unwrap(), [second]);
     }
 }
