@@ -1,8 +1,8 @@
 //! Container images: pulls, verifies and unpacks each image once, and shares it between runs.
 //!
 //! `pull.rs` chooses a source, `registry.rs` and `local.rs` resolve an image there, `job.rs` fetches its layers, `layer.rs` unpacks
-//! one layer, and `image_store.rs` stores them. `load.rs` stores uploaded images. References and
-//! manifests are parsed in `crate`.
+//! one layer, and `image_store.rs` stores them. `load.rs` stores uploaded images, and `upload.rs` sent
+//! files and items. References and manifests are parsed in `crate`.
 #![allow(
     clippy::disallowed_methods,
     reason = "the I/O layer reads the clock and spawns processes"
@@ -27,6 +27,7 @@ mod job;
 pub mod load;
 pub mod migrations;
 mod pull;
+pub mod upload;
 pub mod volume_archive;
 
 use std::collections::BTreeSet;

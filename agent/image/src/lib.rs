@@ -1,5 +1,5 @@
 //! What the agent downloads for a run: images, from registries and archives into a store of unpacked
-//! layers, and the files of its `uris`. The same tar code exports and imports volumes.
+//! layers, its Uploads, and the files of its `uris`. The same tar code exports and imports volumes.
 //!
 //! Only `edge` opens connections, writes files and runs credential providers.
 //!

@@ -379,6 +379,9 @@ pub struct ProcessPlan {
     /// Set if the command runs a batch script.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<ScriptPlan>,
+    /// For a pilot with items: the directory of their list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub items: Option<PathBuf>,
 }
 
 /// The PID namespace of a container.

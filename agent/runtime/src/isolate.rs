@@ -18,6 +18,7 @@ mod privileges;
 mod profile;
 mod script;
 mod secrets;
+mod sent_files;
 mod volumes;
 
 use std::path::Path;
@@ -164,6 +165,7 @@ impl PlanContext<'_> {
             secret_program: self.secret_program(),
             has_secret_path: self.has_secret_path(),
             script,
+            items: None,
             env,
         })
     }
@@ -202,6 +204,7 @@ impl PlanContext<'_> {
             steps.push(IsolationStep::Namespaces { of });
         }
         let tree = self.mount_tree(privileges, working_dir, features)?;
+        let tree = tree.map(|tree| self.with_sent_files(tree)).transpose()?;
         steps
             .extend(tree.map(|tree| IsolationStep::Root(self.with_device_hooks(tree, privileges))));
         steps.extend(self.rlimit_steps());

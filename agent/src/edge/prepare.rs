@@ -13,6 +13,7 @@ mod parent;
 mod persistent;
 mod run_network;
 mod scrub;
+mod uploads;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,5 +1,6 @@
 //! A fake cluster: enough of the API for one agent, over real TLS, with fault injection.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,6 +40,10 @@ struct FakeStore {
     heartbeats: u64,
     transactions: u64,
     events: Vec<Value>,
+    uploads: BTreeMap<String, Value>,
+    /// By SHA-256. A request for a chunk without bytes fails with 503.
+    chunks: BTreeMap<String, Option<Vec<u8>>>,
+    served_chunks: Vec<String>,
 }
 
 /// One server of the fake cluster.
@@ -306,6 +311,32 @@ impl FakeCluster {
         events.any(|event| event["involvedObject"]["name"] == task && event["reason"] == reason)
     }
 
+    pub(crate) fn put_upload(&self, name: &str, content: &str, bytes: &[u8]) {
+        let mut store = self.store.lock().unwrap();
+        let chunks = Vec::from_iter(bytes.chunks(2_000).map(|chunk| {
+            let sha256 = base16ct::lower::encode_string(&Sha256::digest(chunk));
+            store.chunks.insert(sha256.clone(), Some(chunk.to_vec()));
+            json!({"sha256": sha256, "bytes": chunk.len()})
+        }));
+        let upload = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Upload", "metadata": {"name": name},
+            "spec": {"content": content, "chunks": chunks},
+        });
+        store.uploads.insert(name.to_owned(), upload);
+    }
+
+    /// Serves these bytes for every chunk, or fails each request for one.
+    pub(crate) fn replace_chunks(&self, bytes: Option<&[u8]>) {
+        for chunk in self.store.lock().unwrap().chunks.values_mut() {
+            *chunk = bytes.map(<[u8]>::to_vec);
+        }
+    }
+
+    /// Returns the SHA-256 of each request for a chunk.
+    pub(crate) fn served_chunks(&self) -> Vec<String> {
+        self.store.lock().unwrap().served_chunks.clone()
+    }
+
     pub(crate) fn agent(&self) -> Option<Value> {
         self.store.lock().unwrap().agent.clone()
     }
@@ -388,6 +419,14 @@ fn router(cluster: Arc<FakeCluster>) -> Router {
         )
         .route("/apis/stoa.dev/v1/join", post(join))
         .route("/apis/stoa.dev/v1/tasks", get(tasks))
+        .route(
+            "/apis/stoa.dev/v1/namespaces/default/uploads/{name}",
+            get(upload),
+        )
+        .route(
+            "/apis/stoa.dev/v1/namespaces/default/uploads/{name}/chunk",
+            get(upload_chunk),
+        )
         .route("/apis/stoa.dev/v1/transactions", post(transaction))
         .route("/apis/stoa.dev/v1/agents/{name}/config", post(config))
         .route("/apis/stoa.dev/v1/agents/{name}/keptruns", post(kept_runs))
@@ -411,6 +450,20 @@ async fn reject_if_down(
         return status(503, "down on order");
     }
     next.run(request).await
+}
+
+async fn upload(State(cluster): State<Arc<FakeCluster>>, Path(name): Path<String>) -> Response {
+    axum::Json(cluster.store.lock().unwrap().uploads[&name].clone()).into_response()
+}
+
+async fn upload_chunk(
+    State(cluster): State<Arc<FakeCluster>>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Response {
+    let mut store = cluster.store.lock().unwrap();
+    store.served_chunks.push(query["sha256"].clone());
+    let chunk = store.chunks[&query["sha256"]].clone();
+    chunk.map_or_else(|| status(503, "no chunk"), IntoResponse::into_response)
 }
 
 fn status(code: u16, message: &str) -> Response {

@@ -41,6 +41,7 @@ mod shutdown;
 mod supervisor;
 mod task_lifecycle;
 mod test_host;
+mod uploads;
 mod wait;
 
 use std::process::ExitCode;
@@ -179,6 +180,10 @@ fn trials() -> Vec<Trial> {
             a_missing_program_fails_the_index_and_a_missing_directory_the_pilot
             an_index_whose_launcher_dies_is_no_success
         }
+        uploads {
+            an_item_is_text_and_a_bad_one_fails_only_its_index
+            a_fetch_waits_for_the_servers_and_refuses_wrong_bytes
+        }
         task_lifecycle {
             the_program_of_a_script_gets_the_signal_and_the_grace_period
             the_stop_signal_follows_a_pre_stop_hook_that_outlasts_the_grace_period
@@ -242,6 +247,11 @@ fn trials() -> Vec<Trial> {
             hosts_is_a_writable_copy_on_the_host_network
             an_error_names_what_the_program_lacks
             a_32_bit_program_runs_under_the_default_seccomp_profile
+        }
+        uploads {
+            tasks_of_any_user_change_their_own_copy_after_one_fetch
+            each_index_finds_the_files_as_they_were_sent
+            a_volume_among_sent_files_stays_for_the_next_index
         }
         pod_images {
             a_restart_and_a_reboot_keep_the_volumes_but_not_the_root

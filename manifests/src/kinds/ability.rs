@@ -39,10 +39,12 @@ pub enum Ability {
     Evictions,
     /// Runs the indexes of an array in a pilot.
     Pilots,
+    /// Mounts the files that `submission.files` names.
+    SentFiles,
 }
 
 impl Ability {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -57,6 +59,7 @@ impl Ability {
         Self::Submissions,
         Self::Evictions,
         Self::Pilots,
+        Self::SentFiles,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -77,6 +80,7 @@ impl Ability {
             Self::Submissions => "Submissions",
             Self::Evictions => "Evictions",
             Self::Pilots => "Pilots",
+            Self::SentFiles => "SentFiles",
         }
     }
 }
@@ -99,6 +103,7 @@ impl fmt::Display for Ability {
             Self::Submissions => "run a script, or pass on its submitter's variables",
             Self::Evictions => "act on `status.eviction`",
             Self::Pilots => "run the indexes of an array",
+            Self::SentFiles => "mount sent files",
         })
     }
 }
@@ -151,6 +156,7 @@ impl AbilitySet {
     pub fn required_by(spec: &TaskSpec) -> Self {
         let task_context = spec.security_context.as_deref();
         let network = spec.network.as_ref();
+        let submission = spec.submission.as_deref();
         let has_volume = |is_wanted: fn(&Volume) -> bool| spec.volumes.iter().any(is_wanted);
         let own = wanted([
             (
@@ -183,6 +189,10 @@ impl AbilitySet {
             ),
             (Ability::Submissions, spec.submission.is_some()),
             (Ability::Pilots, spec.pilot.is_some()),
+            (
+                Ability::SentFiles,
+                submission.is_some_and(|submission| submission.files.is_some()),
+            ),
             (Ability::SubmitterAccount, spec.host_account().is_some()),
             (Ability::Nfs, has_volume(|one| one.nfs.is_some())),
             (Ability::BlockVolumes, has_volume(Volume::is_block)),

@@ -8,11 +8,13 @@
 //! - `access/DIGITS/KEY`: an empty file for each group of pulls that has downloaded a layer.
 //! - `names/KEY`: the image that a reference resolved to.
 //! - `loaded/KEY`: a name of an uploaded image, which is never collected (`image_store/loaded.rs`).
-//! - `runs/RUN/DIGITS`: an empty file for each image that a run uses.
+//! - `uploads/DIGITS/`: the copies of an Upload (`image_store/uploads.rs`). The mtime is as for a config.
+//! - `runs/RUN/DIGITS`: an empty file for each image or Upload that a run uses.
 //! - `drafts/`: entries that are being created or deleted. Emptied when the agent starts.
 
 mod loaded;
 mod names;
+mod uploads;
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -230,7 +232,10 @@ impl ImageStore {
             sync_dir(&self.dir.join("layers"))?;
         }
         for staging in &detached {
-            info!("removing unused image layer {}", staging.path().display());
+            info!(
+                "removing unused image layer or Upload {}",
+                staging.path().display()
+            );
         }
         // Dropping the staging paths deletes the layers. Deletion is slow, so it happens without
         // holding `refs_lock`.
@@ -238,13 +243,11 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Removes the older unused images. Returns false if there are none.
+    /// Removes the older unused images and Uploads. Returns false if there are none.
     pub(super) fn free_space(&self) -> io::Result<bool> {
-        let before = self.list_dir("configs")?;
+        let before = [self.list_dir("configs")?, self.list_dir("uploads")?].concat();
         self.collect_garbage(ImageGcPressure::Pull, &[])?;
-        Ok(before
-            .iter()
-            .any(|id| !self.configs_dir().join(id).exists()))
+        Ok(before.iter().any(|id| !self.usage_path(id).exists()))
     }
 
     /// Removes unused images and moves their unreferenced layers to staging paths.
@@ -314,6 +317,7 @@ impl ImageStore {
             }
         }
         self.remove_stale_names()?;
+        gone.extend(self.detach_unused_uploads(&used, pressure, now_ms)?);
         Ok(gone)
     }
 
@@ -354,14 +358,22 @@ impl ImageStore {
     /// Updates an image's time of last use. A failure is harmless: garbage collection merely
     /// deletes the image a little earlier.
     fn touch(&self, id: &str) {
-        let config = File::options()
-            .append(true)
-            .open(self.configs_dir().join(id));
-        let _unknown = config.and_then(|config| config.set_modified(SystemTime::now()));
+        let file = File::open(self.usage_path(id));
+        let _unknown = file.and_then(|file| file.set_modified(SystemTime::now()));
+    }
+
+    /// Returns the path whose mtime is the last use of an image or an Upload.
+    fn usage_path(&self, id: &str) -> PathBuf {
+        let upload = self.upload_dir(id);
+        if upload.exists() {
+            upload
+        } else {
+            self.configs_dir().join(id)
+        }
     }
 
     fn last_used_ms(&self, id: &str) -> u64 {
-        let used = fs::metadata(self.configs_dir().join(id)).and_then(|config| config.modified());
+        let used = fs::metadata(self.usage_path(id)).and_then(|file| file.modified());
         let used = used.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         used.map_or(0, |at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX))
     }

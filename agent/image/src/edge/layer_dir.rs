@@ -389,7 +389,7 @@ pub(super) fn inherit_dir_attributes(
 }
 
 /// Opens a directory of a layer. Returns `None` if a later archive entry has replaced it.
-fn open_if_dir(root: &Sandbox, path: &Path) -> io::Result<Option<OwnedFd>> {
+pub(super) fn open_if_dir(root: &Sandbox, path: &Path) -> io::Result<Option<OwnedFd>> {
     match root.open_beneath(path, METADATA_FLAGS) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         opened => opened.map(Some),

@@ -82,6 +82,8 @@ pub struct RootfsMount {
 pub enum MountSource {
     /// A bind mount of a host file or directory.
     Bind(BindMount),
+    /// The sandbox, over the files that were sent for the run.
+    SentFiles(SentFilesMount),
     /// `/proc`.
     #[serde(rename = "processes")]
     Proc,
@@ -135,6 +137,20 @@ pub enum MountSource {
     /// Makes the path read-only, if it exists.
     #[serde(rename = "frozen")]
     ReadOnly,
+}
+
+/// An overlay whose lower directory has a run's sent files, and whose upper one is its sandbox.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SentFilesMount {
+    /// The agent's copy of the files. Empty until the agent has fetched them for the plan's user.
+    pub files: PathBuf,
+    /// The sandbox.
+    pub sandbox: PathBuf,
+    /// The work directory of overlayfs.
+    pub work: PathBuf,
+    /// Whether fsync is skipped. Otherwise each unmount syncs the whole file system.
+    pub is_volatile: bool,
 }
 
 /// A device of the host that a container gets at a path of its own.

@@ -11,6 +11,7 @@ mod shared_sync;
 pub mod segments;
 pub mod time_index;
 
+pub mod item_list;
 pub mod journal;
 pub mod output;
 

@@ -19,7 +19,7 @@ const ARG_BYTES_MAX: usize = 128 << 10;
 
 /// The kernel's size limit for all arguments. It also keeps variable expansion from exhausting
 /// memory.
-const ARGS_BYTES_MAX: usize = 6 << 20;
+pub(super) const ARGS_BYTES_MAX: usize = 6 << 20;
 
 /// The default `PATH` for an image that sets none.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -62,7 +62,7 @@ impl PlanContext<'_> {
         for (word, is_own) in entry.chain(rest) {
             // Variables are not expanded in the image's own entrypoint and cmd.
             let word = if is_own {
-                expand(word, value)
+                expand(&self.mark_items(word), value)
             } else {
                 Some(word.clone())
             };
@@ -139,6 +139,7 @@ impl PlanContext<'_> {
         let stoa_env = self.spec.env.iter();
         let stoa_env = stoa_env.filter(|(name, _)| name.starts_with("STOA_"));
         env.extend(stoa_env.map(|(name, value)| (name.clone(), value.clone())));
+        self.add_item_variable(&mut env);
         if self.has_sandbox() {
             let sandbox = self.sandbox().display().to_string();
             env.insert("STOA_SANDBOX".to_owned(), sandbox);
@@ -160,9 +161,12 @@ impl PlanContext<'_> {
     }
 
     /// Whether the process sees the sandbox. The image of a Pod does only if files are fetched into
-    /// the sandbox.
+    /// the sandbox, or sent.
     pub(super) fn has_sandbox(&self) -> bool {
-        self.image.is_none() || self.pod_settings().is_none() || !self.spec.files.is_empty()
+        self.image.is_none()
+            || self.pod_settings().is_none()
+            || !self.spec.files.is_empty()
+            || self.has_sent_files()
     }
 
     /// Returns the sandbox path as the process sees it.
@@ -177,6 +181,7 @@ impl PlanContext<'_> {
     pub(super) fn working_dir(&self) -> PathBuf {
         let wanted = self.container.spec.working_dir.as_deref();
         match self.image {
+            Some(_) if wanted.is_none() && self.has_sent_files() => self.sandbox().to_path_buf(),
             Some(image) => match wanted.unwrap_or(&image.config.working_dir) {
                 "" if self.spec.mesos.is_some() => self.sandbox().to_path_buf(),
                 dir => Path::new("/").join(dir),

@@ -74,6 +74,7 @@ impl PlanContext<'_> {
             let is_other = is_named && self.spec.mesos_account().is_none()
                 || self.mesos_hidden().is_some()
                 || self.namespace_user().is_some()
+                || self.has_sent_files()
                 || proc.is_some();
             let is_plain =
                 volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;

@@ -1,10 +1,11 @@
-//! The plan of a pilot has a placeholder wherever the index belongs. The supervisor completes it for
-//! each run.
+//! The plan of a pilot has a placeholder wherever the index or its item belongs. The supervisor
+//! completes it for each run.
 
 use std::collections::BTreeMap;
 
 use manifests::kinds::submission::Script;
 
+use super::command::ARGS_BYTES_MAX;
 use super::{PlanContext, script};
 use crate::container_spec::ProcessPlan;
 use crate::pilot::IndexRunId;
@@ -15,7 +16,34 @@ pub const INDEX_VARIABLES: [&str; 2] = ["JOB_COMPLETION_INDEX", "SLURM_ARRAY_TAS
 /// Their value in a pilot's plan. No real variable or argument can contain a zero byte.
 pub const INDEX_PLACEHOLDER: &str = "\0index;";
 
+/// The item in a pilot's plan.
+const ITEM_PLACEHOLDER: &str = "\0item;";
+
+/// The variable that holds the item.
+const ITEM_VARIABLE: &str = "STOA_ITEM";
+
 impl PlanContext<'_> {
+    fn has_items(&self) -> bool {
+        let submission = self.pod.submission_of(&self.container.spec.name);
+        self.pod.is_pilot && submission.is_some_and(|submission| submission.items.is_some())
+    }
+
+    /// Marks the places of the item in a word of the command. This precedes the expansion of
+    /// variables, so `{}` in a variable's value stays text.
+    pub(super) fn mark_items(&self, word: &str) -> String {
+        if self.has_items() {
+            word.replace("{}", ITEM_PLACEHOLDER)
+        } else {
+            word.to_owned()
+        }
+    }
+
+    pub(super) fn add_item_variable(&self, env: &mut BTreeMap<String, String>) {
+        if self.has_items() {
+            env.insert(ITEM_VARIABLE.to_owned(), ITEM_PLACEHOLDER.to_owned());
+        }
+    }
+
     /// Adds a pilot's index variables, unless the container declares them itself.
     pub(super) fn add_index_variables(&self, env: &mut BTreeMap<String, String>) {
         if !self.pod.is_pilot {
@@ -31,13 +59,27 @@ impl PlanContext<'_> {
 }
 
 impl ProcessPlan {
-    /// Returns the plan of one run, given that of its pilot and the pilot's script.
-    pub(crate) fn for_index(&self, id: IndexRunId, script: Option<&Script>) -> Self {
+    /// Whether the command with this item may be short enough for the kernel. If not, building it
+    /// could exhaust the supervisor's memory.
+    pub(crate) fn can_take(&self, item: &str) -> bool {
+        let words = self.command.iter();
+        let places: usize = words
+            .map(|word| word.matches(ITEM_PLACEHOLDER).count())
+            .sum();
+        places.saturating_mul(item.len()) <= ARGS_BYTES_MAX
+    }
+
+    /// Returns the plan of one run, given that of its pilot and the pilot's script. An item has no
+    /// zero byte, so nothing in it is taken for a placeholder.
+    pub(crate) fn for_index(&self, id: IndexRunId, item: &str, script: Option<&Script>) -> Self {
         let mut plan = self.clone();
         let index = id.index.to_string();
         for text in plan.command.iter_mut().chain(plan.env.values_mut()) {
             if text.contains('\0') {
                 *text = text.replace(INDEX_PLACEHOLDER, &index);
+            }
+            if self.items.is_some() && text.contains('\0') {
+                *text = text.replace(ITEM_PLACEHOLDER, item);
             }
         }
 
@@ -50,8 +92,7 @@ impl ProcessPlan {
 
     /// Removes the variables that depend on an index, for a command that belongs to none.
     pub(crate) fn remove_index_variables(&mut self) {
-        self.env
-            .retain(|_, value| !value.contains(INDEX_PLACEHOLDER));
+        self.env.retain(|_, value| !value.contains('\0'));
     }
 }
 
@@ -78,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_command_gets_only_its_index() {
-        let run = plan().for_index(IndexRunId { index: 7, run: 1 }, None);
+        let run = plan().for_index(IndexRunId { index: 7, run: 1 }, "", None);
         assert_eq!(run.command, ["fit", "in-7.csv"]);
         assert_eq!(run.env["SLURM_ARRAY_TASK_ID"], "7");
         assert_eq!(run.env.len(), 2);
@@ -93,14 +134,14 @@ mod tests {
         let mut pilot = plan();
         pilot.script = Some(ScriptPlan::default());
 
-        let first = pilot.for_index(IndexRunId { index: 7, run: 0 }, Some(&script));
+        let first = pilot.for_index(IndexRunId { index: 7, run: 0 }, "", Some(&script));
         assert_eq!(first.env["SLURM_JOBID"], "1000000000000023");
         assert!(!first.env.contains_key("SLURM_RESTART_COUNT"));
         let file = Some(PathBuf::from("007-1000000000000023.out"));
         assert_eq!(first.script.unwrap().files, [file.clone(), file]);
 
         pilot.env.insert("SLURM_JOB_ID".to_owned(), "5".to_owned());
-        let retry = pilot.for_index(IndexRunId { index: 7, run: 2 }, Some(&script));
+        let retry = pilot.for_index(IndexRunId { index: 7, run: 2 }, "", Some(&script));
         assert_eq!(retry.env["SLURM_JOBID"], "5");
         assert_eq!(retry.env["SLURM_RESTART_COUNT"], "2");
     }

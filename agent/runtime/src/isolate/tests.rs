@@ -131,7 +131,7 @@ fn a_pilot_gives_each_run_its_index() {
         case.container.command = Some(strings(&words));
     });
     let id = crate::pilot::IndexRunId { index: 7, run: 0 };
-    let plan = pilot.plan().for_index(id, None);
+    let plan = pilot.plan().for_index(id, "", None);
     assert_eq!(plan.command, ["fit", "7", "$(SLURM_ARRAY_TASK_ID)"]);
     assert_eq!(plan.env["SLURM_ARRAY_TASK_ID"], "7");
 }

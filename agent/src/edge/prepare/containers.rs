@@ -274,7 +274,11 @@ impl RunPreparer {
             Some(run) => self.build_plans(id, spec, run, &mut resources).await,
             None => Ok(Vec::new()),
         };
-        let plans = plans.map_err(|failure| setup(failure.message))?;
+        let mut plans = plans.map_err(|failure| setup(failure.message))?;
+        for plan in &mut plans {
+            let provided = Box::pin(self.provide_uploads(id, spec, plan, &resources, report));
+            stop.run_until_cancelled(provided).await.transpose()?;
+        }
         Ok(Box::new((resources, plans)))
     }
 
@@ -393,6 +397,10 @@ impl RunPreparer {
             .build_plans(id, spec, &alone, resources)
             .await?
             .remove(0);
+        let provided = Box::pin(self.provide_uploads(id, spec, &mut plan, resources, report));
+        provided
+            .await
+            .map_err(|failure| config(failure.to_string()))?;
         let message_file = self.data_dir.run(id).termination_message_file(name);
         complete_pod_plan(&mut plan, container, &message_file, &host::features())
             .map_err(config)?;

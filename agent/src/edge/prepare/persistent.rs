@@ -130,7 +130,7 @@ fn give_volumes(
 
 /// Returns the uid and gid with which a plan's process runs. The agent resolves them itself, because
 /// a chown inside the container would follow paths that the task's other processes control.
-fn resolve_ids(plan: &ProcessPlan, image: Option<&UnpackedImage>) -> Option<(u32, u32)> {
+pub(super) fn resolve_ids(plan: &ProcessPlan, image: Option<&UnpackedImage>) -> Option<(u32, u32)> {
     let own = (geteuid().as_raw(), getegid().as_raw());
     for step in &plan.steps {
         if let IsolationStep::NamespaceUser { id } = step {

@@ -1,4 +1,4 @@
-//! Mounts the layers of an image with overlayfs.
+//! Mounts the layers of an image, or sent files, with overlayfs.
 
 use std::ffi::CString;
 use std::io;
@@ -7,7 +7,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, open};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, mount};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, fsconfig_create, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen, mount,
+};
 
 use super::id_map;
 
@@ -41,7 +44,6 @@ pub(crate) fn mount_layers(
 ) -> io::Result<()> {
     // Paths in `/proc/self/fd` are short enough for about 200 layers to fit in the mount options, and
     // they need no escaping. They also hide the layers' host paths from the container.
-    let link = |dir: &OwnedFd| format!("/proc/self/fd/{}", dir.as_raw_fd());
     let mut options = format!(
         "lowerdir={}",
         Vec::from_iter(lower.iter().map(link)).join(":")
@@ -60,11 +62,43 @@ pub(crate) fn mount_layers(
     }
     let options = CString::new(options)?;
     let flags = MountFlags::NODEV;
-    match mount("overlay", at, "overlay", flags, options.as_c_str()) {
-        Err(Errno::INVAL) => Err(io::Error::other(
-            "cannot mount overlayfs in the agent's data directory; if the agent itself runs \
-             in a container, that directory must be a volume",
-        )),
-        mounted => Ok(mounted?),
+    mount("overlay", at, "overlay", flags, options.as_c_str()).map_err(explain)
+}
+
+/// Returns a detached overlay of a lower, an upper and a work directory. Whatever the kernel's
+/// defaults are, the upper one gets the whole content of all that is changed or renamed.
+pub(crate) fn open_writable(dirs: &[OwnedFd; 3], is_volatile: bool) -> io::Result<OwnedFd> {
+    let create = || {
+        let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        for (key, dir) in ["lowerdir", "upperdir", "workdir"].into_iter().zip(dirs) {
+            fsconfig_set_string(&context, key, link(dir))?;
+        }
+        fsconfig_set_string(&context, "index", "off")?;
+        fsconfig_set_string(&context, "metacopy", "off")?;
+        fsconfig_set_string(&context, "redirect_dir", "nofollow")?;
+        if is_volatile {
+            fsconfig_set_flag(&context, "volatile")?;
+        }
+        if id_map::is_nested() {
+            fsconfig_set_flag(&context, "userxattr")?;
+        }
+        fsconfig_create(&context)?;
+        let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+        fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
+    };
+    create().map_err(explain)
+}
+
+fn link(dir: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", dir.as_raw_fd())
+}
+
+fn explain(error: Errno) -> io::Error {
+    if error != Errno::INVAL {
+        return error.into();
     }
+    io::Error::other(
+        "cannot mount overlayfs in the agent's data directory; if the agent itself runs \
+         in a container, that directory must be a volume",
+    )
 }

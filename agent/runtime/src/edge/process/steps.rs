@@ -10,6 +10,7 @@ mod mount_points;
 mod rlimit;
 mod root;
 mod seccomp;
+mod sent_files;
 mod user_namespace;
 mod writable_layer;
 
@@ -29,7 +30,7 @@ use rustix::thread::{
 pub(super) use self::devices::reopen_dev_null;
 pub(super) use self::identity::{drop_init_capabilities, drop_privileges, home_dir};
 pub(super) use self::init_files::replace_init_files;
-pub(super) use self::root::enter_empty_root;
+pub(super) use self::root::{enter_empty_root, remount_sent_files};
 pub(super) use self::seccomp::compile_default_filters;
 pub(super) use self::user_namespace::UserNamespace;
 use super::cgroup;

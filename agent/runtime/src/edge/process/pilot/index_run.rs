@@ -2,11 +2,12 @@
 
 use rustix::process::Signal;
 
-use super::launcher::ProcessUsage;
 use crate::StopReason;
 use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
+use crate::edge::process::run_meter::{ProcessUsage, RunMeter};
 use crate::pilot::IndexRunId;
+use crate::program::NOT_EXECUTABLE;
 
 /// The status of a process that got SIGKILL.
 pub(super) const KILLED: ProcessExit = ProcessExit::Signaled(Signal::KILL.as_raw());
@@ -25,6 +26,7 @@ pub(super) struct IndexRun {
     pub(super) status: Option<ProcessExit>,
     /// Set once all processes have exited.
     pub(super) usage: Option<ProcessUsage>,
+    pub(super) meter: RunMeter,
     /// Whether the launcher, or the container's first process, was killed.
     pub(super) is_lost: bool,
     /// When to check the time limit.
@@ -57,12 +59,20 @@ impl IndexRun {
             launch_error: None,
             status: None,
             usage: None,
+            meter: RunMeter::new(started_ms),
             is_lost: false,
             limit_at_ms: None,
             record_at_ms: None,
             stop: None,
             killing_ms: None,
         }
+    }
+
+    /// Ends a run for which no process has been created.
+    pub(super) fn fail_launch(&mut self, message: String) {
+        self.launch_error = Some(message);
+        self.status = Some(ProcessExit::Exited(NOT_EXECUTABLE.into()));
+        self.usage = Some(ProcessUsage::default());
     }
 
     /// Begins a stop, unless the command has exited by itself. A second stop sends no second signal.

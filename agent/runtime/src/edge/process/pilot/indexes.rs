@@ -4,6 +4,7 @@ use std::io;
 
 use super::index_run::{IndexRun, KILLED};
 use super::launcher::IndexEvent;
+use super::sandbox::SandboxChange;
 use super::{SUCCESS, SupervisedPilot, is_due, killed};
 use crate::edge::kernel::clock;
 use crate::edge::process::cgroup::IndexMeasurement;
@@ -12,6 +13,7 @@ use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::process_set::{
     ForkedChild, SYNC_FAILED_CODE, SupervisedScript, send_time_limit_signal,
 };
+use crate::edge::process::run_meter::ProcessUsage;
 use crate::edge::process::supervise::kill_descendants;
 use crate::edge::process::{kill, launch};
 use crate::pilot::{IndexExit, IndexRunId};
@@ -38,6 +40,7 @@ impl SupervisedPilot<'_> {
         let Some(id) = self.cursor.advance() else {
             return Ok(None);
         };
+        let item = self.starter.item(id.index)?;
         self.output.reset_flags()?;
         if let Some(script) = &mut self.script {
             script.restart();
@@ -53,7 +56,13 @@ impl SupervisedPilot<'_> {
         self.journal.begin(id, run.started_us, closed_serial)?;
         self.has_news |= closed_serial > self.closed_serial;
         self.closed_serial = closed_serial;
-        let started = self.starter.start(id, &self.output);
+        let started = match item {
+            Ok(item) => self.starter.start(id, &item, &self.output),
+            Err(error) => {
+                run.fail_launch(error.to_string());
+                Ok(None)
+            }
+        };
         if started.is_ok() {
             self.running = Some(run);
         } else {
@@ -129,9 +138,10 @@ impl SupervisedPilot<'_> {
 
     /// Does what is due for the running index, and records its end once its processes are gone.
     pub(super) fn check_running_index(&mut self) -> io::Result<()> {
-        if self.running.is_none() {
+        let Some(run) = &mut self.running else {
             return Ok(());
-        }
+        };
+        run.meter.sample_if_due(&self.spec.cgroups);
         if self
             .script
             .as_mut()
@@ -195,7 +205,11 @@ impl SupervisedPilot<'_> {
                 let Some((pid, _)) = run.pid.and_then(|pid| self.starter.command(pid)) else {
                     return false;
                 };
-                let plan = self.starter.index_plan(run.id).script.unwrap_or_default();
+                let plan = self
+                    .starter
+                    .index_plan(run.id, "")
+                    .script
+                    .unwrap_or_default();
                 send_time_limit_signal(signal, &plan, pid, || self.starter.index_pids(false));
                 true
             });
@@ -242,8 +256,9 @@ impl SupervisedPilot<'_> {
 
     fn end_index(&mut self) -> io::Result<()> {
         let is_lost = self.running.as_ref().is_some_and(|run| run.is_lost);
+        let mut reaped = ProcessUsage::default();
         if is_lost {
-            kill_descendants(&self.spec.cgroups);
+            reaped = kill_descendants(&self.spec.cgroups);
         }
         // Under pressure, the agent sends SIGKILL before it notifies the supervisor.
         if is_lost
@@ -266,7 +281,14 @@ impl SupervisedPilot<'_> {
             return Ok(());
         }
 
-        let mut exit = self.index_exit(&run, &measurement);
+        let usage = run.meter.finish(
+            &self.spec.cgroups,
+            run.usage.unwrap_or(reaped),
+            measurement.cgroup_peak_bytes,
+            measurement.oom == Some(OomScope::Limit),
+        );
+        self.usage.add(usage);
+        let mut exit = self.index_exit(&run, &measurement, usage);
         let is_clean = self.move_files(run.id, &mut exit.exit);
         self.journal.end(&exit)?;
         if measurement.is_spent || !is_clean || !self.starter.is_ready() {
@@ -278,7 +300,12 @@ impl SupervisedPilot<'_> {
     }
 
     /// Describes the run as the supervisor of a Task would.
-    fn index_exit(&self, run: &IndexRun, measurement: &IndexMeasurement) -> IndexExit {
+    fn index_exit(
+        &self,
+        run: &IndexRun,
+        measurement: &IndexMeasurement,
+        usage: ProcessUsage,
+    ) -> IndexExit {
         let request = self
             .script
             .as_ref()
@@ -295,9 +322,6 @@ impl SupervisedPilot<'_> {
             self.is_interrupted.then_some(StopReason::AgentStopped)
         };
         let cause = termination.cause(measurement.oom == Some(OomScope::Limit));
-        // The page cache of earlier indexes can make way for this one, which hides a part of its peak.
-        let resident_bytes = run.usage.map_or(0, |usage| usage.resident_bytes);
-        let peak_bytes = measurement.peak_memory_bytes.max(resident_bytes);
 
         IndexExit {
             id: run.id,
@@ -305,12 +329,12 @@ impl SupervisedPilot<'_> {
                 stopped,
                 before_stop: run.stop.is_none(),
                 host_out_of_memory: measurement.oom == Some(OomScope::Host),
-                peak_memory_bytes: (peak_bytes > 0).then_some(peak_bytes.cast_signed()),
+                peak_memory_bytes: usage.known_peak_bytes(),
+                cpu_us: Some(usage.cpu_us),
                 fork_refusal: measurement.fork_refusal,
                 ..RunExit::new(cause, Some(run.started_us), clock::now_us())
             },
             killed: run.stop.and_then(|stop| stop.reason),
-            cpu_us: run.usage.map(|usage| usage.cpu_us),
         }
     }
 
@@ -321,7 +345,14 @@ impl SupervisedPilot<'_> {
             return false;
         };
         let error = match sandbox.move_new_files(&self.dir.index_files(id)) {
-            Ok(is_intact) => return is_intact,
+            Ok(SandboxChange::Untouched) => return true,
+            Ok(SandboxChange::Restored) => {
+                let remounted = self.starter.remount_sent_files();
+                let is_remounted = remounted.is_ok();
+                self.log_failure("mount the sent files again", remounted);
+                return is_remounted;
+            }
+            Ok(SandboxChange::Damaged) => return false,
             Err(error) => error,
         };
         let note = format!("stoa: cannot keep the files of this run: {error}\n");

@@ -5,23 +5,25 @@
 
 use std::io::{self, ErrorKind, PipeWriter, Read};
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use manifests::codec;
 use manifests::kinds::submission::Script;
+use manifests::kinds::upload::Upload;
 use rustix::io::retry_on_intr;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
-use rustix::process::{Pid, getpid, set_child_subreaper, setsid};
+use rustix::process::{Pid, chdir, getpid, set_child_subreaper, setsid};
 use serde::{Deserialize, Serialize};
 
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::exec::ExecArguments;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
-use crate::edge::kernel::raw::{self, ChildWait, ReapedChild};
+use crate::edge::kernel::raw::{self, ChildWait};
 use crate::edge::kernel::signals::SignalRelay;
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::launch::{self, LaunchStage};
+use crate::edge::process::run_meter::ProcessUsage;
 use crate::edge::process::{program, script};
 use crate::pilot::IndexRunId;
 use crate::script::ScriptPlan;
@@ -31,6 +33,9 @@ const MESSAGE_BYTES_MAX: u64 = 4_096;
 
 /// The size of the largest event. JSON takes up to six bytes for one of a message.
 pub(super) const EVENT_BYTES_MAX: usize = 32 << 10;
+
+/// The size of the largest request: the index and the run as JSON, a zero byte, and the item.
+const REQUEST_BYTES_MAX: usize = 32 + Upload::ITEM_BYTES_MAX;
 
 /// What becomes of an index that the supervisor has asked for, in the order of the variants.
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,24 +54,6 @@ pub(super) enum IndexEvent {
     Lost,
 }
 
-/// What the processes of an index have used.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct ProcessUsage {
-    pub(super) cpu_us: u64,
-    /// The peak of the largest process, or 0 if that is too small to be known.
-    pub(super) resident_bytes: u64,
-}
-
-impl ProcessUsage {
-    pub(super) fn add(&mut self, child: &ReapedChild) {
-        self.cpu_us += child.cpu_us;
-        // A child's peak starts at its parent's, and exec keeps it. Only one far above that is its own.
-        if child.resident_bytes > 2 * raw::own_peak_resident_bytes() {
-            self.resident_bytes = self.resident_bytes.max(child.resident_bytes);
-        }
-    }
-}
-
 /// A forked child of the supervisor that is about to become the launcher.
 #[derive(Debug)]
 pub(in crate::edge::process) struct LauncherStage {
@@ -80,6 +67,8 @@ struct Launcher {
     plan: ProcessPlan,
     script: Option<Script>,
     socket: OwnedFd,
+    /// The sandbox's parent, if the working directory is among sent files.
+    sandbox_parent: Option<PathBuf>,
     this_process: ParentProcess,
     single_threaded: SingleThreaded,
 }
@@ -101,6 +90,7 @@ impl LauncherStage {
             Err(error) => return Ok(launch::fail_setup(&mut self.stage.error_pipe, &error)),
         };
         let launcher = Launcher {
+            sandbox_parent: sandbox_parent(&self.stage.plan),
             plan: ProcessPlan {
                 steps: Vec::new(),
                 ..self.stage.plan.clone()
@@ -128,12 +118,23 @@ impl LauncherStage {
     }
 }
 
+fn sandbox_parent(plan: &ProcessPlan) -> Option<PathBuf> {
+    let (sent, _) = plan.sent_files_mount()?;
+    if !plan.working_dir.starts_with(&sent.at) {
+        return None;
+    }
+    sent.at.parent().map(Path::to_path_buf)
+}
+
 impl Launcher {
     fn serve(self) -> io::Result<ExitCode> {
-        while let Some(id) = self.receive()? {
-            let mut plan = self.plan.for_index(id, self.script.as_ref());
+        let mut buffer = vec![0; REQUEST_BYTES_MAX];
+        self.leave_sent_files()?;
+        while let Some((id, item)) = self.receive(&mut buffer)? {
+            let mut plan = self.plan.for_index(id, item, self.script.as_ref());
             match self.spawn(&mut plan) {
                 Ok(Spawned::Launcher(command, failure)) => {
+                    self.leave_sent_files()?;
                     let started = IndexEvent::Started(command.as_raw_pid());
                     self.send(&failure.map_or(started, IndexEvent::NotLaunched))?;
                     self.wait_for_all(command)?;
@@ -145,15 +146,39 @@ impl Launcher {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn receive(&self) -> io::Result<Option<IndexRunId>> {
-        let mut buffer = [0_u8; 32];
+    fn receive<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<(IndexRunId, &'a str)>> {
         let (length, _) =
             retry_on_intr(|| recv(&self.socket, &mut buffer[..], RecvFlags::empty()))?;
         if length == 0 {
             return Ok(None);
         }
-        let (index, run) = codec::from_slice(&buffer[..length])?;
-        Ok(Some(IndexRunId { index, run }))
+        let request = str::from_utf8(&buffer[..length]).map_err(io::Error::other)?;
+        let (id, item) = request.split_once('\0').ok_or(ErrorKind::InvalidData)?;
+        let (index, run) = codec::from_slice(id.as_bytes())?;
+        Ok(Some((IndexRunId { index, run }, item)))
+    }
+
+    /// The supervisor replaces the mount of the sent files, so the launcher waits outside it. Only
+    /// relative paths lead there and back if the user may not enter a directory above.
+    fn leave_sent_files(&self) -> io::Result<()> {
+        match &self.sandbox_parent {
+            Some(parent) => Ok(chdir(parent).or_else(|_closed| chdir(".."))?),
+            None => Ok(()),
+        }
+    }
+
+    fn enter_working_dir(&self, plan: &ProcessPlan) -> io::Result<()> {
+        // The directory may have been replaced. One that only root could enter stays the current one.
+        match launch::enter_working_dir(plan) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                let Some(parent) = &self.sandbox_parent else {
+                    return Ok(());
+                };
+                let relative = plan.working_dir.strip_prefix(parent);
+                chdir(relative.map_err(io::Error::other)?).map_err(|_closed| error)
+            }
+            entered => entered,
+        }
     }
 
     fn send(&self, event: &IndexEvent) -> io::Result<()> {
@@ -163,11 +188,7 @@ impl Launcher {
     }
 
     fn spawn(&self, plan: &mut ProcessPlan) -> io::Result<Spawned> {
-        // The directory may have been replaced. One that only root could enter stays the current one.
-        match launch::enter_working_dir(plan) {
-            Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        self.enter_working_dir(plan)?;
         if !plan.script.as_ref().is_some_and(ScriptPlan::copies_output)
             && let Some(command) = self.try_vfork(plan)?
         {

@@ -42,6 +42,17 @@ struct InitialDir {
     entries: BTreeMap<CString, Option<InitialDir>>,
 }
 
+/// What an index has done to the sandbox, from the least to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SandboxChange {
+    /// Nothing had to be undone.
+    Untouched,
+    /// The sandbox is as it was again.
+    Restored,
+    /// An initial entry has been removed or replaced.
+    Damaged,
+}
+
 /// Removes the empty log files of an ordinary run, so that an index's file of such a name is its own.
 pub(super) fn remove_log_files(sandbox: &Path) {
     for path in ["stdout", "stderr"].map(|name| sandbox.join(name)) {
@@ -59,9 +70,8 @@ impl PilotSandbox {
         Ok(Self { root, initial })
     }
 
-    /// Moves the new entries to the directory `target`, which is created if there are any. Returns false
-    /// if the index has removed or replaced an initial entry.
-    pub(super) fn move_new_files(&self, target: &Path) -> io::Result<bool> {
+    /// Moves the new entries to the directory `target`, which is created if there are any.
+    pub(super) fn move_new_files(&self, target: &Path) -> io::Result<SandboxChange> {
         self.initial.restore(&self.root, target)
     }
 }
@@ -85,48 +95,57 @@ impl InitialDir {
         })
     }
 
-    fn restore(&self, dir: &OwnedFd, target: &Path) -> io::Result<bool> {
-        self.restore_attributes(dir)?;
+    fn restore(&self, dir: &OwnedFd, target: &Path) -> io::Result<SandboxChange> {
+        let mut change = self.restore_attributes(dir)?;
         let found = names(dir)?;
         let mut added = Vec::from_iter(&found);
         added.retain(|name| !self.entries.contains_key(*name));
         move_entries(dir, &added, target)?;
+        if !added.is_empty() {
+            change = SandboxChange::Restored;
+        }
 
-        let mut is_intact = true;
         for (name, initial) in &self.entries {
             let Some(initial) = initial else {
-                is_intact &= found.binary_search(name).is_ok();
+                if found.binary_search(name).is_err() {
+                    change = SandboxChange::Damaged;
+                }
                 continue;
             };
             // Scripts often remove their temporary directory, which is no reason to end the pilot.
             if name.as_bytes() == TMP.as_bytes() && found.binary_search(name).is_err() {
                 mkdirat(dir, name, Mode::RWXU)?;
+                change = change.max(SandboxChange::Restored);
             }
             match with_access(dir, name, || openat(dir, name, DIR_FLAGS, Mode::empty())) {
                 Ok(inner) => {
-                    is_intact &= initial.restore(&inner, &target.join(&*name.to_string_lossy()))?;
+                    let target = target.join(&*name.to_string_lossy());
+                    change = change.max(initial.restore(&inner, &target)?);
                 }
-                Err(Errno::NOENT) => is_intact = false,
+                Err(Errno::NOENT) => change = SandboxChange::Damaged,
                 Err(Errno::NOTDIR | Errno::LOOP) => {
                     move_entries(dir, &[name], target)?;
-                    is_intact = false;
+                    change = SandboxChange::Damaged;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(is_intact)
+        Ok(change)
     }
 
-    fn restore_attributes(&self, dir: &OwnedFd) -> io::Result<()> {
+    fn restore_attributes(&self, dir: &OwnedFd) -> io::Result<SandboxChange> {
         let stat = fstat(dir)?;
+        let mut change = SandboxChange::Untouched;
         if (stat.st_uid, stat.st_gid) != self.owner {
             let (uid, gid) = self.owner;
             fchown(dir, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+            change = SandboxChange::Restored;
         }
         if stat.st_mode != self.mode {
             fchmod(dir, Mode::from_raw_mode(self.mode))?;
+            change = SandboxChange::Restored;
         }
-        Ok(())
+        Ok(change)
     }
 }
 
@@ -187,19 +206,20 @@ mod tests {
         let mode = || fs::metadata(path("sandbox")).unwrap().permissions().mode();
         let initial_mode = mode();
         let sandbox = PilotSandbox::open(&path("sandbox")).unwrap();
-        assert!(sandbox.move_new_files(&path("0")).unwrap());
+        let end_index = |name| sandbox.move_new_files(&path(name)).unwrap();
+        assert_eq!(end_index("0"), SandboxChange::Untouched);
         assert!(!path("0").exists());
 
         fs::write(path("sandbox/result"), "").unwrap();
         fs::write(path("sandbox/.tmp/scratch"), "").unwrap();
         fs::set_permissions(path("sandbox"), fs::Permissions::from_mode(0o500)).unwrap();
-        assert!(sandbox.move_new_files(&path("1")).unwrap());
+        assert_eq!(end_index("1"), SandboxChange::Restored);
         assert!(path("1/result").exists() && path("1/.tmp/scratch").exists());
         assert!(path("sandbox/input").exists() && !path("sandbox/result").exists());
         assert_eq!(mode(), initial_mode);
 
         fs::remove_dir(path("sandbox/.tmp")).unwrap();
-        assert!(sandbox.move_new_files(&path("2")).unwrap());
+        assert_eq!(end_index("2"), SandboxChange::Restored);
         assert!(path("sandbox/.tmp").is_dir());
     }
 
@@ -213,7 +233,8 @@ mod tests {
 
         fs::remove_dir(path("sandbox/.tmp")).unwrap();
         symlink(path("outside"), path("sandbox/.tmp")).unwrap();
-        assert!(!sandbox.move_new_files(&path("0")).unwrap());
+        let change = sandbox.move_new_files(&path("0")).unwrap();
+        assert_eq!(change, SandboxChange::Damaged);
         assert!(path("outside/data").exists() && path("0/.tmp").is_symlink());
     }
 }

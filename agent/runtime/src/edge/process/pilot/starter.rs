@@ -17,9 +17,10 @@ use rustix::net::{
 };
 use rustix::process::{Signal, WaitOptions, kill_process, waitpid};
 
-use super::launcher::{EVENT_BYTES_MAX, IndexEvent, LauncherStage, ProcessUsage};
+use super::launcher::{EVENT_BYTES_MAX, IndexEvent, LauncherStage};
 use super::output::IndexOutput;
 use crate::container_spec::ProcessPlan;
+use crate::edge::files::item_list::{ItemError, ItemList};
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::raw::{self, ChildWait, ReapedChild};
@@ -29,7 +30,8 @@ use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::launch::{LaunchStage, LaunchStdio};
 use crate::edge::process::pid_namespace::PidNamespaces;
 use crate::edge::process::process_set::ForkedChild;
-use crate::edge::process::steps::UserNamespace;
+use crate::edge::process::run_meter::ProcessUsage;
+use crate::edge::process::steps::{UserNamespace, remount_sent_files};
 use crate::edge::process::{cgroup, kill};
 use crate::pilot::IndexRunId;
 use crate::{IsolationStep, RunSpec, Started};
@@ -40,6 +42,7 @@ pub(super) struct IndexStarter<'a> {
     dir: &'a RunDir,
     spec: &'a RunSpec,
     pub(super) plan: ProcessPlan,
+    items: Option<ItemList>,
     single_threaded: SingleThreaded,
     this_process: Rc<ParentProcess>,
     users: Option<Rc<UserNamespace>>,
@@ -62,6 +65,7 @@ impl<'a> IndexStarter<'a> {
         Ok(Self {
             dir,
             spec,
+            items: plan.items.as_deref().map(ItemList::open).transpose()?,
             plan,
             single_threaded,
             this_process: Rc::new(ParentProcess::current()?),
@@ -95,8 +99,26 @@ impl<'a> IndexStarter<'a> {
         self.spec.container_spec.as_ref()?.script()
     }
 
-    pub(super) fn index_plan(&self, id: IndexRunId) -> ProcessPlan {
-        self.plan.for_index(id, self.script())
+    pub(super) fn index_plan(&self, id: IndexRunId, item: &str) -> ProcessPlan {
+        self.plan.for_index(id, item, self.script())
+    }
+
+    /// Returns the item of an index, which is empty in an array without items. The inner error fails
+    /// only this index.
+    pub(super) fn item(&self, index: i32) -> io::Result<Result<String, ItemError>> {
+        let Some(items) = &self.items else {
+            return Ok(Ok(String::new()));
+        };
+        Ok(match items.get(index)? {
+            Ok(item) if !self.plan.can_take(&item) => Err(ItemError::TooLong),
+            item => item,
+        })
+    }
+
+    /// Shows the launcher the sent files as they were sent. A new container mounts them itself.
+    pub(super) fn remount_sent_files(&self) -> io::Result<()> {
+        self.launcher_pid()
+            .map_or(Ok(()), |pid| remount_sent_files(&self.plan, pid))
     }
 
     /// Forks the launcher, if one is needed. Returns its role in the child.
@@ -124,14 +146,18 @@ impl<'a> IndexStarter<'a> {
     pub(super) fn start(
         &mut self,
         id: IndexRunId,
+        item: &str,
         output: &IndexOutput,
     ) -> io::Result<Option<ForkedChild>> {
         if !self.uses_launcher() {
-            let stage = self.fork(self.index_plan(id), output)?;
+            let stage = self.fork(self.index_plan(id, item), output)?;
             return Ok(stage.map(|stage| ForkedChild::Command(Box::new(stage))));
         }
         let socket = self.socket.as_ref().ok_or(Errno::PIPE)?;
-        let request = serde_json::to_vec(&(id.index, id.run))?;
+        // JSON could make an item too long for one message.
+        let mut request = serde_json::to_vec(&(id.index, id.run))?;
+        request.push(0);
+        request.extend_from_slice(item.as_bytes());
         send(socket, &request, SendFlags::NOSIGNAL)?;
         Ok(None)
     }
@@ -191,9 +217,7 @@ impl<'a> IndexStarter<'a> {
                     status
                 }
             };
-            let mut usage = ProcessUsage::default();
-            usage.add(&reaped);
-            events.push(IndexEvent::Ended(status, usage));
+            events.push(IndexEvent::Ended(status, ProcessUsage::from(&reaped)));
         }
         if self.uses_launcher() || status == ProcessExit::Signaled(Signal::KILL.as_raw()) {
             events.push(IndexEvent::Lost);

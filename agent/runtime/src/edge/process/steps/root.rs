@@ -20,7 +20,8 @@ use super::mount_points::{
     read_only,
 };
 use super::user_namespace::UserNamespace;
-use super::{cgroup_mounts, device_hooks, devices, writable_layer};
+use super::{cgroup_mounts, device_hooks, devices, sent_files, writable_layer};
+use crate::container_spec::ProcessPlan;
 use crate::edge::files::tree;
 use crate::edge::kernel::raw::{self, MountChange};
 use crate::edge::kernel::{id_map, overlay};
@@ -32,6 +33,24 @@ pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Resu
     let built = build(tree, users);
     umask(mask);
     built
+}
+
+/// Gives the process `pid`, which has no image, a new overlay of its plan's sent files. An overlay does
+/// not notice that files are moved out of its upper directory.
+pub(in crate::edge::process) fn remount_sent_files(plan: &ProcessPlan, pid: i32) -> io::Result<()> {
+    let Some((sent, later)) = plan.sent_files_mount() else {
+        return Ok(());
+    };
+    let inner = later.iter().filter(|mount| mount.at.starts_with(&sent.at));
+    let tree = MountTree {
+        mounts: [sent].into_iter().chain(inner).cloned().collect(),
+        ..MountTree::default()
+    };
+    sent_files::in_mounts_of(pid, || sent_files::detach(&sent.at))?;
+    // The sources are hidden in the other namespace.
+    let opened = tree.mounts.iter().map(|mount| open_source(mount, None));
+    let opened: Vec<Option<OwnedFd>> = opened.collect::<io::Result<_>>()?;
+    sent_files::in_mounts_of(pid, || mount_all(&tree, &opened, None))
 }
 
 /// Moves this process into a new mount namespace whose root is an empty, read-only directory.
@@ -146,6 +165,10 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
 }
 
 fn open_source(mount: &RootfsMount, users: Option<&UserNamespace>) -> io::Result<Option<OwnedFd>> {
+    if let MountSource::SentFiles(sent) = &mount.source {
+        let opened = sent_files::open(sent, users);
+        return opened.map(Some).map_err(|e| with_path(&mount.at, &e));
+    }
     let MountSource::Bind(bind) = &mount.source else {
         return Ok(None);
     };
@@ -233,6 +256,7 @@ fn apply_mount(
                 opened.map_or(Ok(()), |opened| rootfs.attach(at, opened))
             }
         }
+        MountSource::SentFiles(_) => rootfs.attach(at, opened.ok_or(ErrorKind::NotFound)?),
         MountSource::Proc => rootfs.mount(at, "proc", restricted, c""),
         MountSource::ProcHidePid => rootfs.mount(at, "proc", restricted, c"hidepid=2"),
         MountSource::Sysfs { read_only: true } => {
