@@ -14,6 +14,8 @@ mod job_script;
 
 mod work;
 
+mod upload;
+
 mod history;
 
 pub(crate) mod create;

@@ -2,6 +2,8 @@
 
 mod array;
 
+mod array_flags;
+
 mod array_job;
 
 mod array_progress;
@@ -14,6 +16,10 @@ mod colleague;
 
 mod follow;
 
+mod inputs;
+
+mod item_list;
+
 mod manifest;
 
 mod nodes_job;
@@ -23,6 +29,8 @@ mod parents;
 mod pipe;
 
 mod references;
+
+mod sent_files;
 
 pub(super) mod submission;
 
@@ -39,10 +47,13 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) use self::array::check_template;
+use self::array_flags::{ArrayFlags, ArrayPlan};
 use self::array_job::ArrayRequest;
 pub(super) use self::array_job::set_submission;
 use self::attached::Attachment;
 pub(super) use self::colleague::Colleague;
+use self::inputs::Inputs;
+pub(super) use self::sent_files::SentFiles;
 use self::manifest::TaskFlags;
 pub(super) use self::manifest::docker_size_to_quantity;
 use self::manifest::script::ScriptSubmission;
@@ -82,11 +93,13 @@ pub(crate) struct Args {
     /// Run a copy of this local script, with your variables, umask and directory; reads its #SBATCH lines
     #[arg(long, value_name = "FILE", conflicts_with_all = ["entrypoint", "is_command", "stdin"])]
     script: Option<PathBuf>,
-    /// Run once for each index, in $JOB_COMPLETION_INDEX, as a Job; 1-200%10 runs ten at a time instead of 100
-    #[arg(long, value_name = "INDEXES", conflicts_with = "stdin")]
-    array: Option<ArrayRequest>,
+    /// Start each run in a copy of this directory, without what .gitignore and .ignore list, or with this one file [default: what you sent for its parents]
+    #[arg(long, value_name = "PATH", conflicts_with = "workdir")]
+    send: Option<PathBuf>,
+    #[command(flatten)]
+    array: ArrayFlags,
     /// Run once on each of N hosts, as a Job whose members start and stop together; sets $RANK, $WORLD_SIZE and $MASTER_ADDR
-    #[arg(short = 'N', long, value_name = "N", conflicts_with_all = ["array", "stdin"], value_parser = clap::value_parser!(u16).range(1..=i64::from(PodGang::SIZE_MAX)))]
+    #[arg(short = 'N', long, value_name = "N", conflicts_with = "stdin", value_parser = clap::value_parser!(u16).range(1..=i64::from(PodGang::SIZE_MAX)))]
     nodes: Option<u16>,
     #[command(flatten)]
     parents: ParentFlags,
@@ -111,29 +124,37 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Returns the Task that the flags and the script describe, and the indexes if it is an array.
-    async fn task(&self, connect: &ConnectionFlags) -> CliResult<(Value, Option<ArrayRequest>)> {
+    /// Returns the indexes and the items, unless the flags and the script describe a single task.
+    async fn array_plan(
+        &self,
+        script: Option<&JobScript>,
+        connect: &ConnectionFlags,
+    ) -> CliResult<Option<ArrayPlan>> {
+        let Some(nodes) = self.nodes.map(ArrayRequest::of_nodes) else {
+            return self.array.plan(script, connect).await;
+        };
+        if let Some(script) = script
+            && script.lines.text("array").is_some()
+        {
+            let problem = nodes.unsupported("an array").text();
+            return Err(script.lines.error("array", &problem));
+        }
+        Ok(Some(nodes.into()))
+    }
+
+    /// Returns the Task that the flags and the script describe, without its parents and inputs.
+    async fn task(
+        &self,
+        script: Option<&JobScript>,
+        connect: &ConnectionFlags,
+    ) -> CliResult<Value> {
         let name = self.name.as_deref();
-        let script = self.script.as_deref().map(JobScript::read).transpose()?;
-        let mut array = self
-            .nodes
-            .map(ArrayRequest::of_nodes)
-            .or_else(|| self.array.clone());
-        let (mut task, export) = if let Some(script) = &script {
-            if self.array.is_none()
-                && let Some(text) = script.lines.text("array")
-            {
-                let request = match &array {
-                    Some(nodes) => Err(nodes.unsupported("an array").text()),
-                    None => text.parse::<ArrayRequest>(),
-                };
-                array = Some(request.map_err(|problem| script.lines.error("array", &problem))?);
-            }
+        let (mut task, export) = if let Some(script) = script {
             let submission = ScriptSubmission {
                 script,
                 name,
                 arguments: &self.command,
-                has_parents: !self.parents.is_empty(),
+                has_parents: !self.parents.is_empty() || self.array.has_parents(),
                 nodes: self.nodes.map(u32::from),
             };
             (
@@ -152,11 +173,7 @@ impl Args {
                 submission::local_variables(&export, self.shape.place(script.is_some()))?;
             self.add_context(&mut task, variables, connect).await?;
         }
-        let after = self.parents.clone().resolve(connect).await?;
-        if after != After::default() {
-            task["spec"]["after"] = json!(after);
-        }
-        Ok((task, array))
+        Ok(task)
     }
 
     /// Gives the task this process's umask, and these variables.
@@ -222,8 +239,12 @@ impl Args {
             "for a time limit, write --time {}min",
             minutes.unwrap_or("90")
         );
-        if self.detach || self.script.is_some() || self.array.is_some() || self.nodes.is_some() {
-            let problem = "-t allocates a terminal, and cannot be used with --detach, --script, --array or --nodes";
+        let array = self.array.given();
+        if self.detach || self.script.is_some() || array.is_some() || self.nodes.is_some() {
+            let problem = format!(
+                "-t allocates a terminal, and cannot be used with --detach, --script, {} or --nodes",
+                array.unwrap_or("--array")
+            );
             return Err(CliError::usage(problem).hint(remedy));
         }
         if let Some(name) = minutes {
@@ -248,15 +269,28 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
         Some(_) => Ok(None),
         None => Box::pin(async { Colleague::find(&connect.cluster().await?).await }).await,
     };
+
+    let script = args.script.as_deref().map(JobScript::read).transpose()?;
+    let script = script.as_ref();
+    let mut array = Box::pin(args.array_plan(script, &connect)).await?;
+    let after = Box::pin(args.parents.clone().resolve(&connect)).await?;
+    let inputs = Inputs::choose(&args, script, &after, array.as_mut(), &connect);
+    let inputs = Box::pin(inputs).await?;
+    args.shape.sandbox |= inputs.has_files();
     if let Ok(Some(_)) = colleague {
         args.set_colleague()?;
     }
+
+    let mut task = Box::pin(args.task(script, &connect)).await?;
+    if after != After::default() {
+        task["spec"]["after"] = json!(after);
+    }
     // A mistake in the command line is reported before a server that is down.
-    let (task, array) = Box::pin(args.task(&connect)).await?;
     let colleague = colleague?;
+    Box::pin(inputs.add_to(&mut task, &args, &connect)).await?;
     attached::note_unused_input(&args);
     match array {
-        Some(array) => Box::pin(run_array(&args, task, &array, &connect)).await,
+        Some(array) => Box::pin(run_array(&args, task, &array.request, &connect)).await,
         None => Box::pin(run_task(&args, task, colleague, &connect)).await,
     }
 }
@@ -281,7 +315,9 @@ async fn run_array(
         return args.print_manifest(&job, "job.batch");
     }
     let cluster = connect.cluster().await?;
-    let (created, stored) = Box::pin(array::submit(&cluster, job)).await?;
+    let needs_pilots =
+        !request.parents.is_empty() || task["spec"]["submission"]["items"].is_string();
+    let (created, stored) = Box::pin(array::submit(&cluster, job, needs_pilots)).await?;
     if request.has_peers && !args.shape.has_account() {
         Box::pin(create_peer_service(&cluster, &created, &stored)).await?;
     }

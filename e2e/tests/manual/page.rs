@@ -6,6 +6,7 @@
 //! | no language | expects these lines from the preceding commands, except for `...` and words with a digit |
 //! | `yaml` that starts with `# NAME` | saves it as that file |
 //! | `python`, `rust` or `yaml` that starts with a path of the repository in a comment | expects the rest in that file |
+//! | other `yaml` or `python` | skips it |
 
 /// What a code block has the reader do.
 pub(crate) enum TutorialStep {
@@ -46,7 +47,7 @@ pub(crate) fn steps(page: &str) -> Vec<TutorialStep> {
                 name: name.to_owned(),
                 content: content.to_owned(),
             }),
-            ("yaml", None, _) => {}
+            ("yaml" | "python", None, _) => {}
             ("python" | "rust", ..) => {
                 let (comment, part) = body.split_once('\n').expect("a listing has two lines");
                 steps.push(TutorialStep::Read {

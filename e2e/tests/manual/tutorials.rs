@@ -1,4 +1,4 @@
-//! Runs the commands of the README, the guide and four more tutorials in the order of their pages.
+//! Runs the commands of the README, the guide and five more tutorials in the order of their pages.
 //!
 //! As root, each test runs in namespaces of its own, so that its bridge and nftables rules stay off
 //! the host. Otherwise `stoa up` picks free ports, and a random loopback range for Services.
@@ -42,10 +42,28 @@ test "$(stoa get job sweep -o 'jsonpath={.status.completedIndexes} {.spec.parall
 test "$(stoa run big -- sh -c 'dd if=/dev/zero of=/dev/null bs=50M count=1; echo "$0"' '$$ $(HOME)')" = '$$ $(HOME)'
 stoa runs big | grep -E ' [5-9][0-9]Mi ' || stoa get task big -o yaml | grep notEnforced"#;
 
+/// The page whose reader is a tenant's user already, which needs root too.
+const PIPELINE_PAGE: &str = "docs/use/pipelines.md";
+
+const PIPELINE_SETUP: &str = "
+```sh
+stoa create tenant lab --user ann
+export KUBECONFIG=~/ann.kubeconfig
+```";
+
+/// Checks that the corrected input has reached both steps.
+const PIPELINE_CHECKS: &str = r#"set -x
+test "$(cat results/*/out/hits | wc -l) $(stoa logs call_3)" = "116 20""#;
+
 /// The tutorial that runs as an ordinary user without images, even if root runs the tests.
 const UNPRIVILEGED: &str = "tutorials::the_tour_works_without_root";
 
-const TUTORIALS: [Tutorial; 7] = [
+const TUTORIALS: [Tutorial; 8] = [
+    Tutorial {
+        name: "tutorials::a_pipeline_works_for_a_default_tenant",
+        cluster: Some("stoa up --agents 2 --data-dir hosts"),
+        pages: &[PIPELINE_PAGE],
+    },
     Tutorial {
         name: "tutorials::a_researchers_day_works_for_a_default_tenant",
         cluster: Some("stoa up --agents 2 --data-dir hosts"),
@@ -153,7 +171,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         let name = Prerequisite::program("kubectl").test_name(&name, "kubectl");
         let client = if tutorial.needs_python() {
             Prerequisite::pypi()
-        } else if matches!(tutorial.pages, [DEVELOP_PAGE | SLURM_PAGE])
+        } else if matches!(tutorial.pages, [DEVELOP_PAGE | SLURM_PAGE | PIPELINE_PAGE])
             && matches!(images, Prerequisite::Missing(_))
         {
             images.clone()
@@ -212,13 +230,20 @@ impl Tutorial {
         if let Some(line) = self.cluster {
             shell.start_cluster(line).await?;
         }
+        if self.pages == [PIPELINE_PAGE] {
+            follow_page(&mut shell, PIPELINE_SETUP.to_owned(), has_images).await?;
+        }
         for path in self.pages {
             let text = fs::read_to_string(root.join(path))?;
             let followed = follow_page(&mut shell, text, has_images).await;
             followed.map_err(|error| error.context(path))?;
         }
-        if self.pages == [SLURM_PAGE] {
-            let text = SLURM_CHECKS.to_owned();
+        let checks = match self.pages {
+            [SLURM_PAGE] => Some(SLURM_CHECKS),
+            [PIPELINE_PAGE] => Some(PIPELINE_CHECKS),
+            _ => None,
+        };
+        if let Some(text) = checks.map(str::to_owned) {
             shell
                 .run_block(&[TutorialCommand { text, exit_code: 0 }], "")
                 .await?;

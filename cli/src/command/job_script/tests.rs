@@ -125,6 +125,8 @@ fn a_line_that_slurm_refuses_or_that_cannot_be_honoured_is_an_error() {
         ("--gpus=3", 2, "multiple"),
         ("--exclusive", 1, "--cpus"),
         ("--hold", 1, "--hold"),
+        ("-d afterok:1", 1, "--after NAME"),
+        ("--dependency=aftercorr:1", 1, "--after-each NAME"),
     ] {
         let error = allocate(options, on_nodes(nodes)).unwrap_err();
         assert!(

@@ -30,14 +30,20 @@ pub(super) async fn manifest(
     job_manifest(&task, array, Some(&framework.spec))
 }
 
-/// Creates the Job. In a namespace that allows only Pods, an array becomes an ordinary Indexed Job.
+/// Creates the Job. In a namespace that allows only Pods, an array becomes an ordinary Indexed Job,
+/// unless it has what only an array can have.
 pub(super) async fn submit(
     cluster: &ClusterConnection,
     mut job: Value,
+    needs_pilots: bool,
 ) -> CliResult<(WorkRef, Value)> {
     if job["spec"]["managedBy"].is_string() {
         // The server checks the template of an array itself.
         match try_create(cluster, WorkKind::Job, &job).await {
+            Err(error) if forbids_pilots(&error) && needs_pilots => {
+                let hint = "--each and --after-each need an array; --array alone can run in Pods";
+                return Err(cluster.to_cli_error(error).hint(hint));
+            }
             Err(error) if forbids_pilots(&error) => {}
             created => return created.map_err(|error| cluster.to_cli_error(error)),
         }

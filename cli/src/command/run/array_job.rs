@@ -5,12 +5,14 @@ use std::str::FromStr;
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::accept::POOL_ANNOTATION;
-use manifests::dependency::RequiredEnd;
+use manifests::dependency::{RequiredEnd, WorkRef};
 use manifests::kinds::gpu::GpuSelector;
 use manifests::kinds::submission::{SealedVariables, Submission};
 use manifests::kinds::{FrameworkSpec, PodSettings, RestartPolicy, Scheduler, Task, TaskSpec};
 use manifests::resources::{CPUS, DISK, GPUS, MEM};
-use manifests::workload::{ARRAY_MANAGER, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
+use manifests::workload::{
+    AFTER_EACH_ANNOTATION, ARRAY_MANAGER, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet,
+};
 use objects::metadata::ANNOTATION_BYTES_MAX;
 use serde_json::{Value, json};
 
@@ -19,7 +21,7 @@ use crate::command::job_script::variables;
 use crate::exit::{CliError, CliResult};
 
 /// The server's limit, which allows both `0-999999` and `1-1000000`.
-const INDEX_MAX: i32 = 1_000_000;
+pub(super) const INDEX_MAX: i32 = 1_000_000;
 
 /// Ranges with a step may overlap, so this bounds the memory for reading them.
 const STEPPED_MAX: usize = 1_000_000;
@@ -30,14 +32,17 @@ const LIST_BYTES_MAX: usize = ANNOTATION_BYTES_MAX - 64;
 /// Pending pilots count against a tenant's quota of 250, which must also admit its other work.
 const DEFAULT_THROTTLE: i32 = 100;
 
-/// The value of `--array`, in Slurm's notation.
+/// The indexes of an array, and how they run. It parses from Slurm's notation.
 #[derive(Clone, Debug)]
 pub(super) struct ArrayRequest {
-    indexes: IndexSet,
+    pub(super) indexes: IndexSet,
     /// The first and the last index, and the step of a single range.
     range: [i32; 3],
     completions: i32,
-    throttle: i32,
+    pub(super) throttle: i32,
+    pub(super) max_failures: Option<i32>,
+    /// The arrays for whose indexes its own wait.
+    pub(super) parents: Vec<WorkRef>,
     /// Whether it stands for `--nodes`.
     pub(super) has_peers: bool,
 }
@@ -61,11 +66,23 @@ impl ArrayRequest {
     pub(super) fn of_nodes(count: u16) -> Self {
         let count = i32::from(count);
         Self {
-            indexes: IndexSet::default().with(0..count),
-            range: [0, count - 1, 1],
-            completions: count,
             throttle: count,
             has_peers: true,
+            ..Self::of_indexes(IndexSet::default().with(0..count))
+        }
+    }
+
+    pub(super) fn of_indexes(indexes: IndexSet) -> Self {
+        let first = indexes.iter().next().unwrap_or(0);
+        let last = indexes.iter().last().unwrap_or(0);
+        Self {
+            indexes,
+            range: [first, last, 1],
+            completions: last + 1,
+            throttle: DEFAULT_THROTTLE,
+            max_failures: None,
+            parents: Vec::new(),
+            has_peers: false,
         }
     }
 
@@ -116,6 +133,8 @@ impl ArrayRequest {
             completions: bounds[1] + 1,
             indexes: consecutive.with(stepped.into_iter()),
             throttle,
+            max_failures: None,
+            parents: Vec::new(),
             has_peers: false,
         })
     }
@@ -166,6 +185,8 @@ pub(super) fn job_manifest(
         "completions": array.completions,
         "parallelism": array.throttle.min(array.indexes.count()),
         "backoffLimitPerIndex": retries,
+        // The server refuses a limit that cannot be reached.
+        "maxFailedIndexes": array.max_failures.map(|limit| limit.min(array.completions)),
         "podFailurePolicy": failure_policy(spec),
         // An index that is still stopping counts against the throttle.
         "podReplacementPolicy": "Failed",
@@ -246,6 +267,10 @@ fn annotations(spec: &TaskSpec, array: &ArrayRequest) -> BTreeMap<String, String
     let mut all = BTreeMap::new();
     if array.indexes.count() < array.completions {
         all.insert(INDEXES_ANNOTATION.to_owned(), array.indexes.to_string());
+    }
+    if !array.parents.is_empty() {
+        let parents = Vec::from_iter(array.parents.iter().map(WorkRef::to_string));
+        all.insert(AFTER_EACH_ANNOTATION.to_owned(), parents.join(","));
     }
     let lists = spec
         .after

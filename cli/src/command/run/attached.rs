@@ -88,10 +88,11 @@ impl Attachment {
 /// Says so if there is input that no command gets. Nothing is consumed, and a loop around this
 /// process looks the same, so it is no error.
 pub(super) fn note_unused_input(args: &Args) {
+    let array = args.array.given();
     let flags = [
         ("--script", args.script.is_some()),
         ("--detach", args.detach),
-        ("--array", args.array.is_some()),
+        (array.unwrap_or_default(), array.is_some()),
         ("--nodes", args.nodes.is_some()),
     ];
     if let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set)

@@ -33,15 +33,7 @@ impl Colleague {
             return Ok(None);
         }
 
-        let request = CliRequest::post(
-            "/apis/authentication.k8s.io/v1/selfsubjectreviews",
-            &json!({}),
-        );
-        let review: SelfSubjectReview = decode(&cluster.fetch(request).await?)?;
-        let user = review
-            .status
-            .and_then(|status| status.user_info?.username)
-            .unwrap_or_default();
+        let user = user_name(cluster).await?;
         if !is_account_name(&user) {
             output::warn(&[format!(
                 "{user} is no name of an account, so the job runs as the namespace's user, without a home"
@@ -57,4 +49,13 @@ impl Colleague {
             pool: pool.to_owned(),
         }))
     }
+}
+
+/// Returns the name under which the servers know this user.
+pub(super) async fn user_name(cluster: &ClusterConnection) -> CliResult<String> {
+    let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    let review: SelfSubjectReview =
+        decode(&cluster.fetch(CliRequest::post(path, &json!({}))).await?)?;
+    let name = review.status.and_then(|status| status.user_info?.username);
+    Ok(name.unwrap_or_default())
 }

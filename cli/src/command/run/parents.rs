@@ -1,6 +1,6 @@
 //! The flags of `stoa run` that name what must end first.
 
-use manifests::dependency::After;
+use manifests::dependency::{After, WorkKind, WorkRef};
 
 use crate::command::work;
 use crate::connect::ConnectionFlags;
@@ -8,14 +8,14 @@ use crate::exit::CliResult;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct ParentFlags {
-    /// Start after these tasks, arrays or groups have succeeded: NAME or KIND/NAME, with commas
-    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    /// Start after these tasks, arrays or groups have succeeded: NAME, KIND/NAME or NAME_7, with commas
+    #[arg(long, value_name = "NAMES")]
     after: Vec<String>,
     /// Start after these have failed
-    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    #[arg(long, value_name = "NAMES")]
     after_failure: Vec<String>,
     /// Start after these have ended in either way
-    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    #[arg(long, value_name = "NAMES")]
     after_end: Vec<String>,
 }
 
@@ -26,13 +26,22 @@ impl ParentFlags {
 
     /// Returns the parents with their kinds. Only one whose kind is given may be created later.
     pub(super) async fn resolve(self, connect: &ConnectionFlags) -> CliResult<After> {
-        let mut lists = [self.after, self.after_failure, self.after_end];
+        let mut lists = [self.after, self.after_failure, self.after_end]
+            .map(|values| Vec::from_iter(values.iter().flat_map(|list| work::split_names(list))));
+        for name in lists.iter_mut().flatten().filter(|name| name.contains('/')) {
+            // In an annotation, a list of indexes needs brackets.
+            if let (job, Some(indexes)) = work::split_indexes(name)?
+                && let Ok(job) = WorkRef::parse(job, WorkKind::Job)
+            {
+                *name = job.with_indexes(Some(&indexes));
+            }
+        }
         let bare = Vec::from_iter(lists.iter_mut().flatten().filter(|it| !it.contains('/')));
         if !bare.is_empty() {
             let cluster = connect.cluster().await?;
             for name in bare {
-                let (parent, _) = work::find(&cluster, name).await?;
-                *name = parent.to_string();
+                let parent = work::resolve(&cluster, name).await?;
+                *name = parent.work.with_indexes(parent.indexes.as_ref());
             }
         }
         let [success, failure, end] = lists;

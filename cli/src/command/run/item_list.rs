@@ -1,0 +1,213 @@
+//! Reads the list of `stoa run --each`, as people and programs save it.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use manifests::decode::to_utf8;
+use manifests::kinds::upload::Upload;
+
+use super::array_job::INDEX_MAX;
+use crate::command::upload::send::ChunkSource;
+use crate::exit::{CliError, CliResult};
+
+/// What ends an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ItemSeparator {
+    Line,
+    ZeroByte,
+}
+
+/// The items of a new array. There is at least one.
+#[derive(Debug, Default)]
+pub(super) struct NewItems {
+    /// The items, each followed by a zero byte.
+    text: String,
+    count: i32,
+}
+
+impl NewItems {
+    /// Reads a file, or standard input for `-`.
+    pub(super) fn read(path: &Path, separator: ItemSeparator) -> CliResult<Self> {
+        let place = format!("--each {}", path.display());
+        let bytes =
+            read_bounded(path).map_err(|error| CliError::usage(&place).with_cause(error))?;
+        Self::parse(&bytes, separator).map_err(|error| error.at(&place))
+    }
+
+    pub(super) const fn count(&self) -> i32 {
+        self.count
+    }
+
+    pub(super) fn first(&self) -> &str {
+        self.text.split('\0').next().unwrap_or_default()
+    }
+
+    fn parse(bytes: &[u8], separator: ItemSeparator) -> CliResult<Self> {
+        if bytes.len() as u64 > Upload::ITEMS_BYTES_MAX {
+            let limit = Upload::ITEMS_BYTES_MAX >> 20;
+            let error = CliError::usage(format!("the list is larger than {limit} MiB"));
+            return Err(error.hint("split it among several arrays"));
+        }
+        let mut items = Self::default();
+        match separator {
+            ItemSeparator::Line => items.add_lines(&decode_lines(bytes)?)?,
+            ItemSeparator::ZeroByte => items.add_terminated(bytes)?,
+        }
+        if items.count == 0 {
+            return Err(CliError::usage("the list has no items"));
+        }
+        Ok(items)
+    }
+
+    fn add_lines(&mut self, text: &[u8]) -> CliResult {
+        let line_end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
+        for (number, line) in (1_u64..).zip(text.split(|byte| *byte == line_end)) {
+            // Files that were concatenated have kept their BOMs.
+            let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+            let parts = line.split(|byte| *byte == b'\r');
+            for item in parts.filter(|part| !part.trim_ascii().is_empty()) {
+                self.add(item)
+                    .map_err(|error| error.at(&format!("line {number}")))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_terminated(&mut self, bytes: &[u8]) -> CliResult {
+        if !bytes.contains(&0) && bytes.contains(&b'\n') {
+            let error = CliError::usage("the list has lines, and no zero bytes");
+            return Err(error.hint("leave out -0"));
+        }
+        for (number, item) in (1_u64..).zip(bytes.split(|byte| *byte == 0)) {
+            if !item.is_empty() {
+                self.add(item)
+                    .map_err(|error| error.at(&format!("item {number}")))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, item: &[u8]) -> CliResult {
+        if self.count == INDEX_MAX {
+            let error = CliError::usage(format!("an array has at most {INDEX_MAX} items"));
+            return Err(error.hint("split the list among several arrays"));
+        }
+        if item.len() > Upload::ITEM_BYTES_MAX {
+            let limit = Upload::ITEM_BYTES_MAX >> 10;
+            let error = CliError::usage(format!("it is longer than {limit} KiB"));
+            return Err(error.hint("put its content in a file, and list the file's name"));
+        }
+        if item.contains(&0) {
+            return Err(zero_byte_error());
+        }
+        let Ok(item) = str::from_utf8(item) else {
+            let start = item.get(..80).unwrap_or(item).escape_ascii();
+            let error = CliError::usage(format!("\"{start}\" is not UTF-8"));
+            return Err(error.hint("save the list as UTF-8, or rename the file that has this name"));
+        };
+        self.text.push_str(item);
+        self.text.push('\0');
+        self.count += 1;
+        Ok(())
+    }
+}
+
+impl ChunkSource for NewItems {
+    fn chunk_count(&self) -> usize {
+        self.text.len().div_ceil(Upload::CHUNK_BYTES_MAX)
+    }
+
+    fn read_chunk(&self, number: usize) -> CliResult<Vec<u8>> {
+        let mut chunks = self.text.as_bytes().chunks(Upload::CHUNK_BYTES_MAX);
+        Ok(chunks.nth(number).unwrap_or_default().to_vec())
+    }
+}
+
+/// Reads one byte more than a list may have, so that an endless one is refused.
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let reader: Box<dyn Read> = if path.as_os_str() == "-" {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(path)?)
+    };
+    let mut bytes = Vec::new();
+    reader
+        .take(Upload::ITEMS_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn decode_lines(bytes: &[u8]) -> CliResult<Cow<'_, [u8]>> {
+    // A list for -0 whose first item has one character looks like UTF-16 without a BOM. It would become
+    // one wrong item. Unlike UTF-16 with a BOM, it is valid UTF-8.
+    let has_lines = bytes.contains(&b'\n');
+    if !has_lines && bytes.contains(&0) && str::from_utf8(bytes).is_ok() {
+        return Err(zero_byte_error());
+    }
+    Ok(to_utf8(bytes))
+}
+
+fn zero_byte_error() -> CliError {
+    CliError::usage("it has a zero byte").hint("if zero bytes end the items, add -0")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ItemSeparator::{Line, ZeroByte};
+    use super::*;
+
+    fn parse(bytes: &[u8], separator: ItemSeparator) -> Result<String, String> {
+        let items = NewItems::parse(bytes, separator).map_err(|error| error.text())?;
+        assert_eq!(items.text.matches('\0').count(), items.count as usize);
+        Ok(items.text)
+    }
+
+    #[test]
+    fn a_list_has_the_same_items_however_it_is_saved() {
+        let lines = "a\n b ü \n'$(c)' #\n";
+        let windows = format!("\u{feff}{}", lines.replace('\n', "\r\n"));
+        for saved in [
+            lines.into(),
+            lines.trim_end().into(),
+            lines.replace('\n', "\r").into(),
+            lines.replace('\n', "\n\n \t\n\u{feff}").into(),
+            Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes)),
+            windows.into_bytes(),
+        ] {
+            assert_eq!(parse(&saved, Line).unwrap(), "a\0 b ü \0'$(c)' #\0");
+        }
+    }
+
+    #[test]
+    fn items_that_zero_bytes_end_are_taken_as_they_are() {
+        let items = parse(b"a\0b\r\n\0\0 ", ZeroByte);
+        assert_eq!(items.unwrap(), "a\0b\r\n\0 \0");
+    }
+
+    #[test]
+    fn a_bad_list_is_refused_with_its_place_and_cause() {
+        let long = [&b"a\n"[..], &vec![b'x'; Upload::ITEM_BYTES_MAX + 1]].concat();
+        let table: [(&[u8], _, _); 7] = [
+            (b"\r\n \n", Line, "no items"),
+            (b"a\n\ncaf\xe9\n", Line, r#"line 3: "caf\xe9" is not UTF-8"#),
+            (b"a\0caf\xe9\0", ZeroByte, "item 2: "),
+            (&long, Line, "line 2: it is longer than 64 KiB"),
+            (b"1\x002\x00", Line, "add -0"),
+            (b"ab\0c\nd\0", Line, "add -0"),
+            (b"a\nb\n", ZeroByte, "leave out -0"),
+        ];
+        for (bytes, separator, expected) in table {
+            let error = parse(bytes, separator).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+
+        let mut full = NewItems {
+            count: INDEX_MAX - 1,
+            ..NewItems::default()
+        };
+        let error = full.add_lines(b"a\nb\n").unwrap_err().text();
+        assert!(error.starts_with("line 2: an array has at most"), "{error}");
+    }
+}
