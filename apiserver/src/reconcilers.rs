@@ -31,6 +31,8 @@ mod roles;
 
 mod tokens;
 
+pub(crate) mod uploads;
+
 mod failure_log;
 
 mod engine_api;
@@ -140,6 +142,7 @@ fn all_reconcilers(ca: CaSet, issuer: Arc<Issuer>) -> Vec<Box<dyn StoreReconcile
         Box::new(api_services::ApiServiceReconciler::new(ca.clone())),
         Box::new(certificates::CsrSigner(ca)),
         Box::new(log_tails::LogTailCollector),
+        Box::new(uploads::UploadCollector),
     ]
 }
 

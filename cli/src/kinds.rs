@@ -241,8 +241,8 @@ mod tests {
     fn category_expands_without_duplicates() {
         let kinds = Kinds::built_in();
         let found = kinds.resolve_all("stoa,tk,cm,").unwrap();
-        // The ConfigMap takes the place of RunHistory, which is in no category.
-        assert_eq!(found.len(), definitions().len());
+        // RunHistory and Upload are in no category.
+        assert_eq!(found.len(), definitions().len() - 1);
     }
 
     #[test]

@@ -48,6 +48,8 @@ pub mod peer_set;
 
 pub mod run_history;
 
+pub mod upload;
+
 mod plain_command;
 pub mod run_table;
 
@@ -166,6 +168,10 @@ pub const KINDS: &[StoaKindInfo] = &[
     StoaKindInfo {
         is_editable: false,
         ..StoaKindInfo::new("RunHistory", run_history::RunHistory::crd)
+    },
+    StoaKindInfo {
+        is_editable: false,
+        ..StoaKindInfo::new("Upload", upload::Upload::crd)
     },
     StoaKindInfo::new("RecoveryState", recovery::RecoveryState::crd),
     StoaKindInfo::new("Throttle", Throttle::crd),

@@ -356,6 +356,8 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         }
         (GROUP, "agents", "logtails" | "keptruns") => request.name == agent && verb == "create",
         (GROUP, "imagearchives", "" | "chunk") => matches!(verb, "get" | "list"),
+        // The handler checks that one of the agent's tasks names the Upload.
+        (GROUP, "uploads", "" | "chunk") => verb == "get" && !request.name.is_empty(),
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
         // `plugins/agent.rs` limits the patch to the removal of the finalizer.
         (GROUP, "volumes", "") if verb == "patch" => true,

@@ -39,6 +39,8 @@ mod eviction_migration;
 
 pub mod launches;
 
+pub mod uploads;
+
 pub mod read;
 
 pub mod authorize;

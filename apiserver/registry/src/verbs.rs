@@ -35,6 +35,8 @@ pub mod eviction;
 
 pub mod paired;
 
+pub mod upload_collection;
+
 pub mod collection;
 
 pub mod sweep;

@@ -12,6 +12,7 @@ use manifests::storage::VOLUME_NAMESPACE;
 use manifests::{codec, lifecycle};
 use objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
 use objects::{keys, metadata, object};
+use registry::uploads;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use store::KvItem;
@@ -40,6 +41,10 @@ const FIRST: [ExportedResource<'_>; 12] = [
     (GROUP, "frameworks"),
     (GROUP, "reservations"),
 ];
+
+/// Admission then refuses such work, so it never runs without them.
+const LACKS_UPLOADS: &str =
+    "the files or items that were sent for these are not saved; submit them again with `stoa run`";
 
 /// The result of an export.
 #[derive(Debug, Default)]
@@ -107,6 +112,13 @@ impl NamespaceExport {
             names.push(format!("{plural}/{name}"));
         }
         if matches!(verdict, ExportVerdict::Include | ExportVerdict::RunsAgain) {
+            if uploads::names_in(&object["spec"].to_string())
+                .next()
+                .is_some()
+            {
+                let names = self.warnings.entry(LACKS_UPLOADS).or_default();
+                names.push(format!("{plural}/{name}"));
+            }
             let own = rank(resource);
             let index = self
                 .objects
@@ -278,7 +290,7 @@ pub fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
         ("" | "events.k8s.io", "events")
         | ("coordination.k8s.io", "leases")
         | ("storage.k8s.io", "csistoragecapacities")
-        | (GROUP, "offers" | "peersets" | "runhistories") => true,
+        | (GROUP, "offers" | "peersets" | "runhistories" | "uploads") => true,
         ("", "configmaps") => name == "kube-root-ca.crt",
         ("", "serviceaccounts") => {
             let settings = [

@@ -258,10 +258,16 @@ fn system_roles() -> [Value; 5] {
     ]
 }
 
-/// Stoa's namespaced resources, with their status subresources, the logs of rows, and the logs and
-/// sockets of tasks.
+/// Stoa's namespaced resources, with their status subresources, the logs of rows, the logs and
+/// sockets of tasks, and the chunks of Uploads, whose handler keeps files private.
 fn viewable_resources() -> Vec<String> {
-    let others = ["runhistories/log", "tasks/log", "tasks/sockets", "usage"];
+    let others = [
+        "runhistories/log",
+        "tasks/log",
+        "tasks/sockets",
+        "uploads/chunk",
+        "usage",
+    ];
     let mut viewed = Vec::from(others.map(str::to_owned));
     for (_, plural) in namespaced_kinds() {
         viewed.extend([format!("{plural}/status"), plural]);
@@ -345,6 +351,12 @@ fn edit_rules() -> Vec<Value> {
         ),
         rule(&["stoa.dev"], &[HOST_NETWORKS], &["use"]),
         rule(&["stoa.dev"], &exec_subresources(), &["create"]),
+        rule(
+            &["stoa.dev"],
+            &["uploadrequests", "uploads/chunk"],
+            &["create"],
+        ),
+        rule(&["stoa.dev"], &["uploads"], &["delete", "deletecollection"]),
         rule(&[""], &["services/proxy"], READ),
         rule(&[""], &["services/proxy"], WRITE),
     ];

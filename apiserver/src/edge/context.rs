@@ -12,11 +12,12 @@ use manifests::wire::HeartbeatAges;
 use objects::derived::Derived;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::uploads::UploadIndex;
 use store::{LeaderHandler, ReplicatedStore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::archive_files::ArchiveFiles;
+use super::archive_files::{ArchiveFiles, images, uploads};
 use super::audit::Audit;
 use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
@@ -150,7 +151,9 @@ pub(crate) struct ApiContext {
     /// Weak, because the function holds a client of this server.
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
     pub(crate) snapshots: SnapshotState,
-    pub(crate) archives: Arc<ArchiveFiles>,
+    pub(crate) image_files: Arc<ArchiveFiles>,
+    pub(crate) upload_files: Arc<ArchiveFiles>,
+    pub(crate) uploads: Derived<UploadIndex>,
     /// Unset if the history is disabled.
     pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
     pub(crate) explanations: Option<ExplanationRoutes>,
@@ -195,7 +198,9 @@ impl ApiContext {
             mesos_access: OnceLock::new(),
             usage_history: OnceLock::new(),
             snapshots: SnapshotState::default(),
-            archives: Arc::default(),
+            image_files: ArchiveFiles::new(PathBuf::new(), &images::POLICY),
+            upload_files: ArchiveFiles::new(PathBuf::new(), &uploads::POLICY),
+            uploads: Derived::default(),
             explanations: None,
             expiries: CredentialExpiries::default(),
             problem_counts: ProblemCountCache::default(),
@@ -207,9 +212,10 @@ impl ApiContext {
     }
 
     /// Sets the data directory whose disk usage and certificates the metrics report, and which
-    /// holds the archives of images.
+    /// holds the archives of images and the chunks of Uploads.
     pub(crate) fn with_data_dir(mut self, data_dir: PathBuf) -> Self {
-        self.archives = Arc::new(ArchiveFiles::new(data_dir.join("image-archives")));
+        self.image_files = ArchiveFiles::new(data_dir.join("image-archives"), &images::POLICY);
+        self.upload_files = ArchiveFiles::new(data_dir.join("uploads"), &uploads::POLICY);
         self.metrics.data_dir = data_dir;
         self
     }

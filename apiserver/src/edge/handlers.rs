@@ -43,6 +43,7 @@ pub(crate) mod snapshot;
 pub(crate) mod stoa_routes;
 pub(crate) mod token_request;
 mod top;
+mod uploads;
 mod usage_history;
 mod variables;
 mod view;

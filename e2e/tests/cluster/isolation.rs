@@ -9,6 +9,7 @@ mod add_ons;
 mod agent;
 mod agent_groups;
 mod api;
+mod bills;
 mod claims;
 mod console;
 mod histories;
@@ -17,6 +18,7 @@ mod network;
 mod pools;
 mod tenant;
 mod transport;
+mod uploads;
 mod variables;
 mod workloads;
 
@@ -91,6 +93,8 @@ fn tenant_cannot_read_or_change_another_tenant() {
         workloads::check_templates(&admin, &client).await?;
         Box::pin(claims::check(&admin, &client)).await?;
         Box::pin(histories::check(&admin, &client)).await?;
+        Box::pin(uploads::check(&admin, &client)).await?;
+        Box::pin(bills::check(&admin, &client)).await?;
         agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
         Box::pin(agent_groups::check(&admin, &client)).await?;

@@ -50,6 +50,7 @@ mod stateful_claims;
 mod stateful_examples;
 mod time;
 mod tunnels;
+mod uploads;
 mod usage_history;
 mod volumes;
 mod why;

@@ -2,6 +2,7 @@
 
 mod file_pattern;
 
+use k8s_openapi::api::batch::v1::Job;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,11 +24,29 @@ pub struct Submission {
     /// A batch script. The first word of `command` is then its file name, and the others are its arguments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<Script>,
+    /// The name of an Upload of `Files`. Each run starts with them in its sandbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
+    /// Who has sent `files`. The server sets it. Only that user and administrators may change what the
+    /// task runs, or enter it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files_of: Option<String>,
+    /// Only for an array: the name of an Upload of `Items`. Index 1 has the first. It replaces each `{}`
+    /// in the command and the arguments, and is the variable `STOA_ITEM`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub items: Option<String>,
 }
 
 impl Submission {
     /// The annotation of a Pod that sets its task's `submission`, as JSON.
     pub const ANNOTATION: &str = "stoa.dev/submission";
+
+    /// Returns the submission in a Job's template, if it has a valid one.
+    #[must_use]
+    pub fn of_job(job: &Job) -> Option<Self> {
+        let template = job.spec.as_ref()?.template.metadata.as_ref()?;
+        crate::codec::from_str(template.annotations.as_ref()?.get(Self::ANNOTATION)?).ok()
+    }
 }
 
 /// Environment variables that only the servers can decrypt, and only for a run of this user's work.

@@ -38,7 +38,14 @@ pub fn user_framework(account: &str, pool: &str) -> String {
 }
 
 impl Task {
-    /// Returns the users whose account or variables the task has, each after the words that say which.
+    /// Returns whose work the task is: among colleagues its submitter's, and elsewhere its creator's.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        let creator = || self.status.as_ref()?.created_by.as_deref();
+        self.spec.submitter.as_deref().or_else(creator)
+    }
+
+    /// Returns the users whose account, variables or files the task has, each after the words that say which.
     /// After an edit, the run may still have the earlier submitter's.
     pub fn private_to(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let process = self.status.as_ref();
@@ -54,7 +61,10 @@ impl Task {
 
         let accounts = [of_run, of_spec].map(|user| ("runs as the account", user));
         let variables = variables.map(|user| ("has the variables", user));
+        let submission = self.spec.submission.as_ref();
+        let files = submission.and_then(|submission| submission.files_of.as_deref());
         let users = accounts.into_iter().chain(variables);
+        let users = users.chain([("has the files", files)]);
         users.filter_map(|(relation, user)| Some((relation, user.filter(|user| !user.is_empty())?)))
     }
 }

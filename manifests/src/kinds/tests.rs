@@ -111,7 +111,8 @@ fn every_kind_has_its_names_status_and_columns() {
             );
             // One array can have a thousand chunks of rows, which would bury the other kinds.
             let mut categories = definition.spec.names.categories.iter().flatten();
-            assert_eq!(categories.any(|name| name == "stoa"), kind != "RunHistory");
+            let is_listed = !["RunHistory", "Upload"].contains(&kind.as_str());
+            assert_eq!(categories.any(|name| name == "stoa"), is_listed);
             let names = &definition.spec.names;
             format!(
                 "{} {} {}",

@@ -19,9 +19,13 @@ pub mod stored_bytes;
 
 pub(crate) mod task_rows;
 
+pub(crate) mod uploaded_bytes;
+
 mod usage;
 
 mod usage_by_key;
+
+mod user_share;
 
 mod work_index;
 
@@ -157,6 +161,13 @@ pub(crate) fn charge(
     }
     let usage = change.task_usage(change.new);
     let before = change.old.and_then(|old| change.task_usage(old));
+    if usage
+        .as_ref()
+        .is_some_and(|usage| usage.live && usage.is_plain())
+        && before.as_ref().is_none_or(|before| !before.live)
+    {
+        user_share::charge(staged, quotas.iter().map(|(_, quota)| quota), work)?;
+    }
     for (key, seen) in quotas {
         // The transaction is guarded only by quotas that count this change.
         let wanted = charges_for(&seen, change, usage.as_ref(), before.as_ref())?;
@@ -206,6 +217,7 @@ pub(crate) fn charge_launch(
         plan,
         namespace,
         class: NewWorkClass::Run,
+        user: "",
     };
     charge(staged, &change, &work)
 }

@@ -132,6 +132,12 @@ pub(crate) fn new_task_spec(
     if let Some(settings) = &mut spec.pod {
         settings.runtime_handler = class.map(|class| class.handler);
     }
+    if let Some(submission) = &mut spec.submission {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let files = submission.files.as_deref();
+        submission.files_of =
+            files.and_then(|name| super::uploads::sender(staged, namespace, name));
+    }
     security::confine_pod(staged, pod, context, &mut spec);
     spec
 }

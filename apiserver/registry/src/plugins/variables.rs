@@ -16,9 +16,7 @@ const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralCo
 
 /// Checks a Task, or each member of a TaskGroup.
 pub(crate) fn check_tasks(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    // The controllers copy a group's entries, which this step has checked.
-    let is_copied = request.context.user.is_system() && !is_pilot(&request.object);
-    if is_copied || !request.is_enforced() {
+    if !has_new_specs(request) {
         return Ok(());
     }
     for spec in specs::all(&request.write.resource, &request.object, request.old) {
@@ -31,18 +29,31 @@ pub(crate) fn check_tasks(request: &mut AdmissionAttributes<'_>) -> Result<(), S
     Ok(())
 }
 
+/// Whether the specs of a Task or TaskGroup come from a user, or from the template of her array.
+pub(super) fn has_new_specs(request: &AdmissionAttributes<'_>) -> bool {
+    // The controllers copy a group's entries, which have been checked.
+    let is_copied = request.context.user.is_system() && !is_pilot(&request.object);
+    !is_copied && request.is_enforced()
+}
+
 /// Checks a new Pod, and a change of a Pod's containers.
 pub(crate) fn check_pod(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !has_new_containers(request) {
+        return Ok(());
+    }
+    let user = PodAnnotations::variables_user(&request.object);
+    user.map_or(Ok(()), |user| check_user(request, &user))
+}
+
+/// Whether a user creates the Pod, or changes its containers.
+pub(super) fn has_new_containers(request: &AdmissionAttributes<'_>) -> bool {
     let pod = &*request.object;
     let is_kept = request.old.is_some_and(|old| {
         CONTAINER_LISTS
             .iter()
             .all(|list| old["spec"][list] == pod["spec"][list])
     });
-    if is_kept || !request.is_for_user() {
-        return Ok(());
-    }
-    PodAnnotations::variables_user(pod).map_or(Ok(()), |user| check_user(request, &user))
+    !is_kept && request.is_for_user()
 }
 
 /// Checks the template of a workload whose author the requester becomes. A check of its Pods would

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use self::harmless_change::WorkloadChange;
 use crate::kinds::pod::template;
 use crate::plugins::pod::new_task_spec;
-use crate::plugins::{AdmissionAttributes, security, submitter, variables};
+use crate::plugins::{AdmissionAttributes, security, submitter, uploads, variables};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -254,6 +254,7 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     pod.metadata.namespace = Some(namespace.to_owned());
     let spec = new_task_spec(staged, context, &pod);
     variables::check_template(request, &spec)?;
+    uploads::check_template(request, &spec)?;
     security::check_template(request, (&format!("{path}.spec"), &spec))
 }
 
@@ -314,6 +315,11 @@ fn record_author(
 #[must_use]
 pub fn is_workload((group, plural): (&str, &str)) -> bool {
     template_path(group, plural).is_some()
+}
+
+/// Returns the group and plural of each such kind.
+pub(crate) fn resources() -> impl Iterator<Item = (&'static str, &'static str)> {
+    WORKLOADS.into_iter().map(|row| (row.0, row.1))
 }
 
 /// Returns the path of a workload's Pod template.

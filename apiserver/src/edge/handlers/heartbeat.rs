@@ -86,7 +86,7 @@ pub(super) async fn handle(
         ca_set_id: join::ca_version(context),
         routing: codec::from_slice(&from_leader).ok(),
         holder: codec::from_slice(&from_leader).ok(),
-        archives_version: archive_files::version(context),
+        archives_version: archive_files::images::version(context),
     };
     if ack.holder.is_none() {
         node_lease::renew_if_due(context, agent);

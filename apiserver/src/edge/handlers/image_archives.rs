@@ -1,8 +1,6 @@
 //! `imagearchives`: the archives of `stoa image load`, for agents that join later. A loaded name
 //! holds for all namespaces, so only a permission for the whole cluster grants these routes.
 
-use std::sync::Arc;
-
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
@@ -14,7 +12,8 @@ use uuid::Uuid;
 
 use super::resources::RequestInfo;
 use super::stoa_routes;
-use crate::edge::archive_files::{self, CHUNKS_MAX, PREFIX};
+use crate::edge::archive_files;
+use crate::edge::archive_files::images::{self, CHUNKS_MAX, PREFIX};
 use crate::edge::audit::AuditRecord;
 use crate::edge::auth::cert_rotation::txn;
 use crate::edge::context::ApiContext;
@@ -63,7 +62,7 @@ pub(super) async fn handle(
 
 async fn list(context: &ApiContext, name: Option<&str>) -> Result<Vec<ArchivedImage>, StatusError> {
     context.store().barrier().await?;
-    let mut all = archive_files::images(context);
+    let mut all = images::list(context);
     all.retain(|image| name.is_none_or(|name| image.name == name));
     Ok(all)
 }
@@ -103,21 +102,25 @@ async fn transfer_chunk(
     }
     let index = info.params.other("index").and_then(|it| it.parse().ok());
     let index = index.ok_or_else(|| StatusError::bad_request("index: expected a number"))?;
-    let files = Arc::clone(&context.archives);
+    let files = &context.image_files;
+    let file = images::chunk_file(archive, index);
     if info.verb == "create" {
         let chunk = context
             .body_reader
             .receive(request.into_body(), ArchivedImage::CHUNK_BYTES)
             .await?;
-        files.write(archive, index, chunk).await.map_err(|error| {
+        files.write(&file, chunk).await.map_err(|error| {
             StatusError::internal(format!("the server cannot store the archive: {error}"))
         })?;
         return Ok(response::text(204, ""));
     }
-    let chunk = match tokio::fs::read(files.path(archive, index)).await {
+    let chunk = match tokio::fs::read(files.path(&file)).await {
         Ok(chunk) => Some(chunk.into()),
         Err(_) if info.params.flag("local") => None,
-        Err(_) => archive_files::from_peers(context, archive, index).await,
+        Err(_) => {
+            let path = ArchivedImage::chunk_path(&archive.to_string(), index);
+            archive_files::from_peers(context, &path).await
+        }
     };
     let chunk = chunk.ok_or_else(|| {
         StatusError::conflict_text(

@@ -18,7 +18,7 @@ use registry::authorize::agent_name;
 
 use super::{
     agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews, run_history,
-    sandbox_files, scores, stoa_routes, view, watch,
+    sandbox_files, scores, stoa_routes, uploads, view, watch,
 };
 use crate::ambient;
 use crate::call::{EngineReply, RequestVerb, ResourceCall};
@@ -71,6 +71,10 @@ pub(crate) async fn handle(
         verb,
         grant: AccessGrant::new(authentication, attributes),
     };
+    if uploads::serves(&info) {
+        let _permit = current::acquire_permit().await?;
+        return Box::pin(uploads::handle(context, &info, request)).await;
+    }
     if explanations::serves(&info.path) {
         let uri = request.uri().clone();
         return Box::pin(explanations::handle(context, info, &uri)).await;

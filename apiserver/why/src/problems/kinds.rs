@@ -82,12 +82,12 @@ impl ScannedGroupList {
 impl ScannedKind {
     fn can_have_problems(&self) -> bool {
         let has_verb = |verb: &str| self.verbs.iter().any(|supported| supported == verb);
-        // A Node repeats its Agent. Events and Offers expire. RunHistories are large, and have
-        // neither a status nor finalizers.
+        // A Node repeats its Agent. Events and Offers expire. RunHistories and Uploads are large, and
+        // have neither conditions nor finalizers.
         let is_exempt = !self.is_custom()
             && matches!(
                 &*self.plural,
-                "nodes" | "events" | "offers" | "runhistories"
+                "nodes" | "events" | "offers" | "runhistories" | "uploads"
             );
         has_verb("list") && has_verb("delete") && !is_exempt
     }

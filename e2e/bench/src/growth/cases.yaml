@@ -11,6 +11,7 @@ excluded:
 - PodNetwork.stoa.dev # A cluster has one.
 - RecoveryState.stoa.dev # A cluster has one.
 - RunHistory.stoa.dev # The control plane writes them for ended runs.
+- Upload.stoa.dev # The servers write them for what `stoa run` sends.
 
 cases:
 # Several kinds together. Each selector also has a label that all share, which an index must not rely on.

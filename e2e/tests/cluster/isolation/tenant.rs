@@ -49,6 +49,7 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         (_, "runhistories") => {
             json!({"spec": {"runs": {"sources": [{"task": marker, "uid": "u", "agent": "a1"}]}}})
         }
+        (_, "uploads") => json!({"spec": {"content": "Items", "user": marker}}),
         (_, "frameworks") => json!({"spec": {"pool": namespace}}),
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
         (_, "volumes") => json!({"spec": {"agent": "a1", "pool": namespace, "size": "1Mi"}}),

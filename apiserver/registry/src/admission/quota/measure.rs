@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
+use manifests::kinds::upload::Upload;
 use manifests::kinds::{Task, TaskSpec, VolumeObject};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
-use manifests::{codec, lifecycle, sizes, storage, stored_bytes};
+use manifests::{codec, lifecycle, sizes, storage, stored_bytes, task_quota};
 use objects::{metadata, partial};
 use serde_json::Value;
 
@@ -23,6 +24,8 @@ pub(crate) enum QuotaMeasure {
     Tasks,
     /// Pods and pilots that have not ended.
     Pods,
+    /// Those, and the Mesos tasks that have started. The allocator counts the other tasks as it binds them.
+    PodsAndLaunches,
     /// The sum of the requests of non-terminal tasks.
     Requests(String),
     /// The sum of the limits of non-terminal tasks.
@@ -37,6 +40,8 @@ pub(crate) enum QuotaMeasure {
     Storage(Option<String>),
     /// The stored size of all objects.
     StoredBytes,
+    /// The content of all Uploads.
+    UploadedBytes,
     /// A Kubernetes resource that Stoa does not have. Its usage is always zero.
     Unsupported,
 }
@@ -63,6 +68,9 @@ impl QuotaMeasure {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         if name == stored_bytes::QUOTA_ENTRY {
             return Some(Self::StoredBytes);
+        }
+        if name == Upload::QUOTA_ENTRY {
+            return Some(Self::UploadedBytes);
         }
         if let Some(resource) = name.strip_prefix("count/") {
             let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
@@ -102,9 +110,12 @@ impl QuotaMeasure {
         own.then(|| Self::Requests(canonical(name).to_owned()))
     }
 
-    /// Parses an entry of the quota with these entries. Without a `tasks` entry, `pods` counts all
-    /// tasks, so that a quota that was written for Kubernetes also limits them.
+    /// Parses an entry of the quota with these entries. Without an entry for Tasks, `pods` counts all
+    /// of them, so that a quota that was written for Kubernetes also limits them.
     pub(crate) fn in_quota(name: &str, hard: &Amounts) -> Option<Self> {
+        if name == "pods" && task_quota::tasks_wait_for_pods(|entry| hard.contains_key(entry)) {
+            return Some(Self::PodsAndLaunches);
+        }
         let covers_tasks = name == "pods" && !hard.contains_key("tasks");
         Self::parse(if covers_tasks { "tasks" } else { name })
     }
@@ -134,7 +145,12 @@ impl QuotaMeasure {
         })?;
         let counts = matches!(
             self,
-            Self::Count(..) | Self::Tasks | Self::Pods | Self::ClaimsOfClass(_) | Self::StoredBytes
+            Self::Count(..)
+                | Self::Tasks
+                | Self::Pods
+                | Self::PodsAndLaunches
+                | Self::ClaimsOfClass(_)
+                | Self::StoredBytes
         );
         if counts && amount.get() % 1_000 != 0 {
             return Err("must be an integer".to_owned());
@@ -149,10 +165,11 @@ impl QuotaMeasure {
             // Stoa's own name has Stoa's notation.
             Self::Requests(_) | Self::Limits(_) if entry.ends_with(CPUS) => amount.to_string(),
             Self::Requests(name) | Self::Limits(name) => quantity_text(name, amount),
-            Self::Storage(_) | Self::StoredBytes => amount.bytes_text(),
+            Self::Storage(_) | Self::StoredBytes | Self::UploadedBytes => amount.bytes_text(),
             Self::Count(..)
             | Self::Tasks
             | Self::Pods
+            | Self::PodsAndLaunches
             | Self::LoadBalancers
             | Self::NodePorts
             | Self::ClaimsOfClass(_)
@@ -172,16 +189,19 @@ impl QuotaMeasure {
             Self::Count(own_group, own_plural) if own_group == group && own_plural == plural => ONE,
             Self::Tasks if live.is_some() => ONE,
             Self::Pods if live.is_some_and(|usage| usage.is_pod) => ONE,
+            Self::PodsAndLaunches if live.is_some_and(|usage| !usage.is_plain()) => ONE,
             Self::Requests(name) => live.map_or(Milli::ZERO, |usage| usage.request(name)),
             Self::Limits(name) => live.map_or(Milli::ZERO, |usage| usage.limit(name)),
             Self::Count(..)
             | Self::Tasks
             | Self::Pods
+            | Self::PodsAndLaunches
             | Self::LoadBalancers
             | Self::NodePorts
             | Self::ClaimsOfClass(_)
             | Self::Storage(_)
             | Self::StoredBytes
+            | Self::UploadedBytes
             | Self::Unsupported => Milli::ZERO,
         }
     }
@@ -225,7 +245,7 @@ impl QuotaMeasure {
     pub(crate) fn is_of_tasks(&self) -> bool {
         matches!(
             self,
-            Self::Tasks | Self::Pods | Self::Requests(_) | Self::Limits(_)
+            Self::Tasks | Self::Pods | Self::PodsAndLaunches | Self::Requests(_) | Self::Limits(_)
         )
     }
 
@@ -243,11 +263,13 @@ impl QuotaMeasure {
             Self::Count(..)
             | Self::Tasks
             | Self::Pods
+            | Self::PodsAndLaunches
             | Self::LoadBalancers
             | Self::NodePorts
             | Self::ClaimsOfClass(_)
             | Self::Storage(_)
             | Self::StoredBytes
+            | Self::UploadedBytes
             | Self::Unsupported => false,
         }
     }
@@ -306,6 +328,7 @@ pub(crate) struct TaskQuotaUsage {
     pub(super) is_waiting_launch: bool,
     /// It runs a Pod, or is a pilot. Both come from a Pod's spec, so quotas count them alike.
     pub(super) is_pod: bool,
+    is_mesos: bool,
     pub(super) has_deadline: bool,
     pub(super) has_cross_namespace_affinity: bool,
     /// The `priorityClassName` of its Pod, which the task does not have.
@@ -331,6 +354,7 @@ impl TaskQuotaUsage {
         limits.extend(amounts(&own.limits));
         Self {
             is_pod,
+            is_mesos: field!(Task, spec.mesos?).is_set(task),
             has_deadline: spec.pod.is_some_and(|pod| pod.active_deadline.is_some())
                 || is_pilot && field!(Task, spec.max_run_time).is_set(task),
             has_cross_namespace_affinity: names_namespaces(field!(TaskSpec, affinity).json(json)),
@@ -340,6 +364,11 @@ impl TaskQuotaUsage {
             requests: amounts(&own.resources),
             limits,
         }
+    }
+
+    /// Whether it is neither a Pod's, nor a pilot, nor a Mesos task.
+    pub(super) const fn is_plain(&self) -> bool {
+        !self.is_pod && !self.is_mesos
     }
 
     pub(super) fn is_best_effort(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Counts what the stored objects use of a quota.
 
 use k8s_openapi::api::batch::v1::Job;
+use manifests::kinds::upload::{Upload, UploadSpec};
 use manifests::kinds::{GROUP, Task};
 use manifests::resources::Milli;
 use objects::registry::builtin::admission::QUOTAS;
@@ -11,7 +12,9 @@ use store::{KvItem, StoreView};
 use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage};
 use super::scopes::QuotaScopes;
 use super::usage_by_key::UsageByKey;
-use super::{CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, stored_bytes, sum};
+use super::{
+    CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, stored_bytes, sum, uploaded_bytes,
+};
 use crate::field::field;
 use crate::staged_txn::StagedTxn;
 
@@ -21,6 +24,7 @@ pub struct QuotaUsageCache {
     tasks: UsageByKey<TaskQuotaUsage>,
     claims: UsageByKey<ClaimQuotaUsage>,
     volumes: UsageByKey<ClaimQuotaUsage>,
+    uploads: UsageByKey<UploadSpec>,
 }
 
 /// The status of a quota for the objects in a view.
@@ -67,6 +71,12 @@ pub(crate) fn status(
             }
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
             QuotaMeasure::StoredBytes => stored_bytes::rounded(stored_bytes::used(view, namespace)),
+            QuotaMeasure::UploadedBytes => {
+                let prefix = keys::object(GROUP, "uploads", Some(namespace), "");
+                let read = |item: &KvItem| Some(object::decode_as::<Upload>(&item.value)?.spec);
+                cache.uploads.refresh(view, &prefix, read);
+                uploaded_bytes::used(cache.uploads.values())
+            }
             QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
                 let prefix = keys::object("", SERVICES, Some(namespace), "");
                 let services = view.prefix(&prefix).map(|item| object::decode(&item));
@@ -78,6 +88,7 @@ pub(crate) fn status(
             }
             QuotaMeasure::Tasks
             | QuotaMeasure::Pods
+            | QuotaMeasure::PodsAndLaunches
             | QuotaMeasure::Requests(_)
             | QuotaMeasure::Limits(_)
             | QuotaMeasure::Unsupported => {

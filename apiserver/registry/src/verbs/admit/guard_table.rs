@@ -54,7 +54,8 @@ const GUARD_STEPS: [&str; 8] = [
 ];
 
 /// The other such steps, which restrict no user, or have a counterpart for Tasks.
-const OTHER_STEPS: [&str; 12] = [
+const OTHER_STEPS: [&str; 13] = [
+    "uploads::check_pod",
     "variables::check_pod",
     "submitter::check_ephemeral_containers",
     "annotations::warn",
@@ -70,7 +71,7 @@ const OTHER_STEPS: [&str; 12] = [
 ];
 
 /// The namespaced kinds that only the controllers create.
-const SERVER_KINDS: [&str; 3] = ["Offer", "PeerSet", "RunHistory"];
+const SERVER_KINDS: [&str; 4] = ["Offer", "PeerSet", "RunHistory", "Upload"];
 
 const OF_POD: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, Rejected, Rejected];
 const OF_TASK: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, Warned, Warned];

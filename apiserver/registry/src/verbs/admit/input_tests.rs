@@ -97,6 +97,7 @@ const SAMPLES: &str = "
     ValidatingAdmissionPolicy, spec: {matchConstraints: {resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: ['*'], resources: [secrets]}]}, paramKind: {apiVersion: v1, kind: ConfigMap}, validations: [{expression: 'object.metadata.name != params.data.name'}]}
     ValidatingAdmissionPolicyBinding, spec: {policyName: x, validationActions: [Deny], paramRef: {selector: {}, parameterNotFoundAction: Allow}}
     ConfigMap, data: {name: denied}
+    Upload, spec: {content: Files}
     CustomResourceDefinition, metadata: {name: as.a.example}, spec: {group: a.example, scope: Cluster, names: {plural: as, kind: A}, versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}
 ";
 

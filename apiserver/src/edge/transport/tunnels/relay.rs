@@ -147,9 +147,21 @@ impl RelayClient {
 
     /// Returns the body of a successful GET at another server.
     pub(crate) async fn download(&self, peer: &str, path: &str) -> Option<Bytes> {
-        let uri = format!("https://{peer}{path}").parse().ok()?;
+        let request = Request::get(format!("https://{peer}{path}"));
+        self.exchange(request.body(Body::empty()).ok()?).await
+    }
+
+    /// Returns true if a POST to another server succeeds.
+    pub(crate) async fn upload(&self, peer: &str, path: &str, body: Bytes) -> bool {
+        match Request::post(format!("https://{peer}{path}")).body(body.into()) {
+            Ok(request) => self.exchange(request).await.is_some(),
+            Err(_bad_address) => false,
+        }
+    }
+
+    async fn exchange(&self, request: Request) -> Option<Bytes> {
         let exchange = async {
-            let (head, body) = self.http.get(uri).await.ok()?.into_parts();
+            let (head, body) = self.http.request(request).await.ok()?.into_parts();
             let body = body.collect().await.ok()?.to_bytes();
             head.status.is_success().then_some(body)
         };
