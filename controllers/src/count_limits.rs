@@ -15,13 +15,16 @@ pub(crate) enum CountLimit<'a> {
     Quota(ExceededQuota<'a>),
 }
 
-/// Returns the limit that leaves a Mesos framework nothing to start, once its waiting launches have.
+/// Returns the limit that leaves a framework nothing to start, once its waiting launches have.
 pub(crate) fn limit_on_offers<'a>(
     cache: &'a ObjectCache,
     shares: &'a Shares,
     framework: &CachedFramework,
     pool: &str,
 ) -> Option<CountLimit<'a>> {
+    if let Some(entry) = cache.full_bound_task_entry(&framework.key.namespace) {
+        return Some(CountLimit::Quota(entry));
+    }
     if !framework.is_mesos {
         return None;
     }
@@ -109,10 +112,13 @@ pub(crate) fn quota_in_way<'a>(
     cache.exceeded_quota(namespace, &wanted, &ahead(namespace))
 }
 
-/// Like [`quota_in_way`], between rounds.
+/// Returns the quota that would refuse the unit between rounds, or for which it must wait.
 pub(crate) fn blocking_quota<'a>(
     cache: &'a ObjectCache,
     tasks: &[Arc<CachedTask>],
 ) -> Option<ExceededQuota<'a>> {
-    quota_in_way(cache, tasks, |_| QuotaUsage::default())
+    quota_in_way(cache, tasks, |_| QuotaUsage::default()).or_else(|| {
+        let limit = cache.exceeded_bound_tasks(tasks, std::iter::empty())?;
+        Some(limit.exceeded)
+    })
 }

@@ -46,7 +46,7 @@ pub(crate) use offer_size::{is_offerable, offerable_size};
 pub(crate) use period::Period;
 pub(crate) use pool_tree::is_within;
 pub use pool_tree::self_and_ancestors;
-pub(crate) use quota::{CachedQuota, QuotaEntry, TASK_COUNT_ENTRY, TaskMeasure};
+pub(crate) use quota::{CachedQuota, QuotaEntry, TaskMeasure};
 pub(crate) use raw_object::RawObject;
 pub(crate) use reservation::{CachedReservation, ReservationHold, ReservedParts};
 pub(crate) use shape::{

@@ -42,12 +42,15 @@ mod dependant_members;
 
 mod reviewed_tasks;
 
+mod bound_tasks;
+
 mod quotas;
 
 mod waiting_launches;
 
 pub(crate) use agent_contact::AgentContact;
 pub(crate) use assumed_evictions::AssumedEvictions;
+pub(crate) use bound_tasks::BoundTaskLimit;
 pub(crate) use failures::TaskFailures;
 pub use kind_cache::ListWatchEvent;
 pub(crate) use kind_cache::{KindCache, ObjectDelta};
@@ -91,6 +94,7 @@ impl ObjectCache {
                 self.index.observe(delta);
                 self.ranks.observe(delta);
                 self.quota_usage.observe(delta);
+                self.bound_tasks.observe(delta);
                 self.launches.observe(delta);
                 self.failures.observe(delta, now);
                 self.pilots.observe(delta);

@@ -124,6 +124,9 @@ pub mod client_load;
 pub mod stored_bytes;
 
 #[doc(hidden)]
+pub mod task_quota;
+
+#[doc(hidden)]
 pub mod token;
 
 #[doc(hidden)]

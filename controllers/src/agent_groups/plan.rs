@@ -110,6 +110,8 @@ pub(super) struct CapacityPlanner<'a> {
     planned: BTreeMap<ObjectName, Resources>,
     /// Likewise, the number of tasks.
     planned_tasks: BTreeMap<ObjectName, usize>,
+    /// The waiting tasks that are planned, by namespace.
+    planned_in_namespace: BTreeMap<ObjectName, Vec<Arc<CachedTask>>>,
     /// By pool: the part of its limit that replicas on ending hosts will leave to their successors.
     released: BTreeMap<ObjectName, Resources>,
     /// What the cluster would have free.
@@ -162,6 +164,7 @@ impl<'a> CapacityPlanner<'a> {
             counts: PlannedCounts::default(),
             planned: BTreeMap::new(),
             planned_tasks: BTreeMap::new(),
+            planned_in_namespace: BTreeMap::new(),
             released: BTreeMap::new(),
             free: allocator.ledger().free().clone(),
             plan: CapacityPlan {
@@ -333,6 +336,9 @@ impl<'a> CapacityPlanner<'a> {
         let requested = sum_scalars(waiting.map(|task| &task.shape.resources));
         let is_waiting = unit.tasks.iter().all(|task| !task.is_active());
         let count = if is_waiting { unit.running_count() } else { 0 };
+        if is_waiting && self.exceeds_quota(unit) {
+            return false;
+        }
         for name in SchedulingQueue::candidate_pools(cache, shares, ledger.total(), framework, unit)
         {
             let released = self.released.get(&name).cloned().unwrap_or_default();
@@ -368,9 +374,22 @@ impl<'a> CapacityPlanner<'a> {
                 self.released
                     .insert(name, released.saturating_sub(&requested));
                 self.free = self.free.saturating_sub(&total);
+                for task in unit.tasks.iter().filter(|_| is_waiting) {
+                    let planned = self.planned_in_namespace.entry(task.key.namespace.clone());
+                    planned.or_default().push(Arc::clone(task));
+                }
                 return true;
             }
         }
         false
+    }
+
+    /// Whether the unit would have to wait for its quota's `pods`, even with more agents.
+    fn exceeds_quota(&self, unit: &SchedulingUnit) -> bool {
+        let first = unit.tasks.first();
+        let planned = first.and_then(|task| self.planned_in_namespace.get(&task.key.namespace));
+        let ahead = planned.map_or(&[][..], Vec::as_slice).iter();
+        let ahead = ahead.map(Arc::as_ref);
+        (self.cache.exceeded_bound_tasks(&unit.tasks, ahead)).is_some()
     }
 }

@@ -20,7 +20,7 @@ use super::accounts::Accounts;
 use super::offers::{AssumedLaunch, OfferTracker};
 use super::pending_bindings::PendingBindings;
 use crate::ledger::AgentAccount;
-use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey, ReservedParts};
+use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::{ObjectCache, meets_price};
 use crate::placement::{
     ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, PlacementRequest, check_fit,
@@ -67,6 +67,8 @@ pub(crate) enum LaunchObstacle {
     Placement(PlacementObstacle),
     /// It would wait, and its namespace has this many waiting launches.
     TooManyWaiting(usize),
+    /// The entry `pods` of this ResourceQuota has no place for it.
+    TooManyBound(ObjectName),
 }
 
 /// The index of an accept, and of a task in it.
@@ -384,7 +386,20 @@ impl<'a> LaunchChecker<'a> {
         {
             return refuse(PlacementObstacle::MaxRunning(cap));
         }
-        Ok(())
+        self.check_bound_tasks(task)
+    }
+
+    fn check_bound_tasks(&self, task: &Arc<CachedTask>) -> Result<(), LaunchObstacle> {
+        let bindings = self.pending_bindings.tasks(self.cache);
+        let ahead = bindings.chain(self.offers.assumed_tasks());
+        let unit = std::slice::from_ref(task);
+        match self.cache.exceeded_bound_tasks(unit, ahead) {
+            // A framework does not know its users' shares, and would only be offered the same again.
+            Some(limit) if limit.user_share.is_none() => Err(LaunchObstacle::TooManyBound(
+                limit.exceeded.quota.key.name.clone(),
+            )),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Returns the holds that the task may ignore when it uses the held part of its offers. Those

@@ -186,7 +186,8 @@ impl Allocator {
         self.rescind_all(outdated)
     }
 
-    /// Whether the change of a quota can matter: only the tasks of external frameworks wait for one.
+    /// Whether the change of a quota can matter: apart from `pods`, only the tasks of external frameworks
+    /// wait for one.
     pub(crate) fn depends_on_quota(&self, quota: &ObjectKey) -> bool {
         let mut later = self.externals().range(quota.sibling("")..);
         later

@@ -385,6 +385,15 @@ impl PendingBindings {
         self.entries.iter()
     }
 
+    /// Returns the tasks that are being bound.
+    pub(super) fn tasks<'a>(
+        &'a self,
+        cache: &'a ObjectCache,
+    ) -> impl Iterator<Item = &'a CachedTask> {
+        let keys = self.entries.keys();
+        keys.filter_map(|key| Some(&**cache.tasks.get(key)?))
+    }
+
     /// Sets the terms of the task's pending binding.
     pub(super) fn set_terms(&mut self, task: &ObjectKey, terms: RunTerms) {
         if terms != RunTerms::default()

@@ -294,7 +294,7 @@ impl<'a> AllocationRound<'a> {
         limit_on_offers(self.cache, self.allocator.shares(), framework, pool).is_some()
     }
 
-    /// Whether a quota would refuse the unit, or its executor is being bound with an earlier task.
+    /// Whether a quota has no place for the unit, or its executor is being bound with an earlier task.
     fn must_wait(&self, unit: &SchedulingUnit) -> bool {
         let bindings = &self.allocator.pending_bindings;
         let being_bound = |namespace: &str| {
@@ -308,7 +308,10 @@ impl<'a> AllocationRound<'a> {
             .tasks
             .iter()
             .filter(|task| task.waiting_launch.is_some());
+        let assumed = self.allocator.offers.assumed_tasks();
+        let ahead = bindings.tasks(self.cache).chain(assumed);
         launches.any(|task| bindings.get(&task.key).is_some())
+            || (self.cache.exceeded_bound_tasks(&unit.tasks, ahead)).is_some()
             || quota_in_way(self.cache, &unit.tasks, being_bound).is_some()
     }
 

@@ -98,7 +98,10 @@ impl ControllerCore {
             CacheChange::Reservation(delta) => {
                 self.allocator.observe_reservation(&self.cache, delta)
             }
-            CacheChange::Quota(delta) if self.allocator.depends_on_quota(&delta.latest().key) => {
+            CacheChange::Quota(delta)
+                if delta.changes_bound_task_limit()
+                    || self.allocator.depends_on_quota(&delta.latest().key) =>
+            {
                 self.allocator.mark_freed();
                 self.explainer.invalidate();
                 self.placeholder_explainer.invalidate();

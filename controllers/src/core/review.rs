@@ -153,6 +153,11 @@ impl ControllerCore {
                     "{subject} cannot start now, and {max} launches of the namespace wait already"
                 ))
             }
+            LaunchObstacle::TooManyBound(quota) => {
+                RefusalCause::MaxRunningReached.because(format!(
+                    "{subject} cannot start now: as many tasks run as `pods` of ResourceQuota {quota} allows"
+                ))
+            }
             LaunchObstacle::Shortfall(all) => AcceptRefusal::shortfall(all),
             LaunchObstacle::Placement(PlacementObstacle::Infeasible(unmet)) => {
                 unsuitable(&agent.name, unmet)

@@ -12,7 +12,7 @@ use super::summary::{never, single_cause};
 use crate::count_limits::{CountLimit, blocking_quota};
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{CachedPool, TaskMeasure, sum_scalars};
-use crate::object_cache::{ExceededQuota, ObjectCache, QuotaUsage};
+use crate::object_cache::{BoundTaskLimit, ExceededQuota, ObjectCache, QuotaUsage};
 use crate::placement::{HoldBypass, PackingResult, PackingSlot, check_suitability, pack};
 use crate::queue::SchedulingUnit;
 use crate::soft_holds::can_ever_fit;
@@ -273,6 +273,17 @@ pub(super) fn explain_limit(
 
 /// Explains a unit that a ResourceQuota would refuse.
 pub(super) fn explain_quota(cache: &ObjectCache, unit: &SchedulingUnit) -> Option<Explanation> {
+    if let Some(BoundTaskLimit {
+        exceeded,
+        user_share: Some(share),
+    }) = cache.exceeded_bound_tasks(&unit.tasks, std::iter::empty())
+    {
+        let user = unit.tasks.first()?.shape.user.as_ref()?;
+        let quota = describe_quota(exceeded);
+        let detail = format!("one user may run {share} tasks at a time under {quota}");
+        let remedy = format!("tasks of user {user} to end, or that quota to be raised");
+        return Some(single_cause(Cause::ResourceQuota, detail, Some(remedy)));
+    }
     let exceeded = blocking_quota(cache, &unit.tasks)?;
     let usage = QuotaUsage::of(unit.tasks.iter().map(Arc::as_ref));
     if usage.amount(exceeded.entry) <= exceeded.entry.hard {

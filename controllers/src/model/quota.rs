@@ -7,13 +7,10 @@ use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
 use manifests::selector::LabelOperator;
-use manifests::stored_bytes;
+use manifests::{stored_bytes, task_quota};
 
 use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
 use crate::time::UnixMillis;
-
-/// The entry that counts Tasks in any state.
-pub(crate) const TASK_COUNT_ENTRY: &str = "count/tasks.stoa.dev";
 
 /// A parsed ResourceQuota.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,6 +23,17 @@ pub struct CachedQuota {
     pub(crate) entries: Vec<QuotaEntry>,
     /// Whether admission has found that the stored bytes leave no space for a launch.
     pub(crate) is_out_of_bytes: bool,
+}
+
+impl CachedQuota {
+    /// Returns the entry `pods`, if the allocator is to keep the namespace's bound tasks within it.
+    pub(crate) fn bound_task_entry(&self) -> Option<&QuotaEntry> {
+        let entry = |name: &str| self.entries.iter().find(|entry| entry.name == name);
+        if !task_quota::tasks_wait_for_pods(|name| entry(name).is_some()) {
+            return None;
+        }
+        entry("pods")
+    }
 }
 
 /// One entry of `spec.hard`.
@@ -103,7 +111,7 @@ fn entries(
 
 /// Returns `None` for an entry that counts something else.
 fn measure(name: &str, has_tasks_entry: bool) -> Option<TaskMeasure> {
-    if name == TASK_COUNT_ENTRY || name == "tasks" || name == "pods" && !has_tasks_entry {
+    if name == task_quota::COUNT_ENTRY || name == "tasks" || name == "pods" && !has_tasks_entry {
         return Some(TaskMeasure::Tasks);
     }
     if name == stored_bytes::QUOTA_ENTRY {

@@ -41,6 +41,9 @@ pub struct TaskShape {
     pub required_abilities: AbilitySet,
     /// Whether the task needs an address of the Pod network.
     pub is_bridged: bool,
+    /// Whose share of a quota's `pods` it counts towards. One user's tasks that wait for that are thus a
+    /// class of their own, and hold up nobody else's.
+    pub user: Option<ObjectName>,
     /// Additional placement rules. Most tasks have none.
     pub rules: Option<Box<PlacementRules>>,
 }
@@ -257,6 +260,7 @@ impl TaskShape {
             && self.constraints == other.constraints
             && self.required_abilities == other.required_abilities
             && self.is_bridged == other.is_bridged
+            && self.user == other.user
             && self.rules == other.rules
     }
 }
@@ -400,11 +404,12 @@ impl ShapeInterner {
             constraints,
             required_abilities,
             is_bridged,
+            user,
             rules,
             ..
         } = shape;
         let mut text = format!(
-            "{resources}|{} {}|{constraints:?}|{required_abilities:?}|{is_bridged}",
+            "{resources}|{} {}|{constraints:?}|{required_abilities:?}|{is_bridged}|{user:?}",
             ports.fixed, ports.dynamic
         );
         if let Some(rules) = rules {

@@ -19,6 +19,7 @@ use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
 
 use super::agent_contact::AgentContact;
+use super::bound_tasks::BoundTaskIndex;
 use super::failures::FailureIndex;
 use super::index::CacheIndex;
 use super::pilots::PilotIndex;
@@ -98,6 +99,7 @@ macro_rules! make {
             pub(super) index: CacheIndex,
             pub(super) ranks: VictimIndex,
             pub(super) quota_usage: QuotaUsageIndex,
+            pub(super) bound_tasks: BoundTaskIndex,
             pub(super) launches: WaitingLaunchIndex,
             pub(super) failures: FailureIndex,
             pub(super) pilots: PilotIndex,

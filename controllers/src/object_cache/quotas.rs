@@ -3,11 +3,10 @@
 
 use foldhash::HashMap;
 use manifests::resources::{CPUS, MEM, Milli, Resources};
+use manifests::task_quota::COUNT_ENTRY;
 
 use super::{ObjectCache, ObjectDelta};
-use crate::model::{
-    CachedQuota, CachedTask, ObjectKey, ObjectName, QuotaEntry, TASK_COUNT_ENTRY, TaskMeasure,
-};
+use crate::model::{CachedQuota, CachedTask, ObjectKey, ObjectName, QuotaEntry, TaskMeasure};
 
 /// What some tasks count towards quotas.
 #[derive(Clone, Debug, Default)]
@@ -192,7 +191,7 @@ impl ObjectCache {
         let namespace: &str = &quota.key.namespace;
         let index = &self.quota_usage;
         let mut used = entry.used;
-        if entry.name == TASK_COUNT_ENTRY {
+        if entry.name == COUNT_ENTRY {
             // Ended tasks that must stay are disregarded until the count is twice the limit.
             let kept = index.kept.get(namespace).copied().unwrap_or_default();
             let all = units(kept.live + kept.unacknowledged);

@@ -142,6 +142,7 @@ proptest! {
                 constraints: Vec::new(),
                 required_abilities: manifests::kinds::AbilitySet::default(),
                 is_bridged: false,
+                user: None,
                 rules: None,
             };
             for (pool, strategy) in [("a.b", Strategy::Spread), ("a", Strategy::Pack), ("c", Strategy::Pack), ("c", Strategy::Spread)] {

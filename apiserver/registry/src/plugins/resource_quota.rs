@@ -40,7 +40,11 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         new: &request.object,
         priority_class: priority_class.as_deref(),
     };
-    let work = new_work(request)?;
+    let user = task_user(request);
+    let work = NewWork {
+        user: &user,
+        ..new_work(request)?
+    };
     work.announce(&change);
     if request.context.defers_quota {
         quota::check_specified(request.staged, &change).map_err(|text| request.forbidden(&text))?;
@@ -55,6 +59,17 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         _ => quota::stored_bytes::charge(request.staged, &change, &work),
     };
     charged.map_err(|text| request.forbidden(&text))
+}
+
+/// Returns what `Task::user` will return for the object, if that is a Task.
+fn task_user(request: &AdmissionAttributes<'_>) -> String {
+    if !request.write.is_task() {
+        return String::new();
+    }
+    let creator = || field!(Task, status?.created_by?).text(request.old?);
+    let user = field!(Task, spec.submitter?).text(&request.object);
+    let user = user.or_else(creator);
+    user.unwrap_or(&request.context.requester().name).to_owned()
 }
 
 fn pilot_priority_class(request: &AdmissionAttributes<'_>) -> Option<String> {
@@ -133,6 +148,7 @@ fn new_work<'a>(request: &AdmissionAttributes<'a>) -> Result<NewWork<'a>, Status
         plan: &context.displacement,
         namespace: request.namespace(),
         class: NewWorkClass::Run,
+        user: "",
     };
     // An update, such as a rollout or a rerun, adds no object to the history.
     if request.old.is_some() {

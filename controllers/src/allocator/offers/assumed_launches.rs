@@ -35,6 +35,11 @@ impl OfferTracker {
         self.assumed.contains_key(&task.meta.uid)
     }
 
+    /// Returns the tasks of the accepts that may commit, in no order.
+    pub(crate) fn assumed_tasks(&self) -> impl Iterator<Item = &CachedTask> {
+        self.assumed.values().map(|launch| &*launch.task)
+    }
+
     /// Counts a task as running on its agent, apart from the resources that its offer is charged.
     pub(crate) fn assume_launch(&mut self, accounts: &mut Accounts, launch: AssumedLaunch) {
         let AssumedLaunch { task, agent, .. } = &launch;

@@ -69,6 +69,7 @@ fn shape(key: &ObjectKey, spec: &mut kinds::TaskSpec, resources: Resources) -> T
         resources,
         ports: HostPortRequest::from_spec(spec),
         required_abilities: AbilitySet::required_by(spec),
+        user: None,
         is_bridged: network.is_some_and(|network| network.mode == "Bridge"),
         constraints: std::mem::take(&mut spec.constraints),
         rules: placement_rules(key, spec),
@@ -345,6 +346,9 @@ impl CommonTaskParts {
         let group = join_group(&key, &mut task.metadata, spec);
         let mut shape = shape(&key, spec, resources);
         keep_accepted(&mut shape, &key, task);
+        if task.spec.pod.is_none() && task.spec.mesos.is_none() {
+            shape.user = task.user().map(Into::into);
+        }
         if let Some(mut gpus) = kinds::gpu::GpuDemand::of(task, &shape.resources) {
             gpus.is_retry |= is_retry_pilot(task);
             shape.rules.get_or_insert_default().gpus = Some(gpus);

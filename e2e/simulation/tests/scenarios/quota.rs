@@ -20,6 +20,25 @@ fn a_limit_applies_to_the_whole_subtree() {
 }
 
 #[test]
+fn a_tenants_tasks_wait_for_its_pods() {
+    check(
+        "pool a
+         agent n1 cpus=10
+         framework f pool=a
+         quota tenant pods=2 count/tasks.stoa.dev=9
+         task t count=5 framework=f cpus=1
+         show shares
+         finish t-1
+         show shares
+         quota tenant pods=3 count/tasks.stoa.dev=9
+         show shares",
+        "f 2
+         f 2
+         f 3",
+    );
+}
+
+#[test]
 fn a_pool_is_served_first_until_its_guarantee_is_met() {
     check(
         "pool a guarantees=cpus:3

@@ -23,6 +23,7 @@ use super::work_index::{HistoryMeasure, WorkIndex};
 use super::work_record::{WorkRecord, WorkRecordKind, parents, pod_key};
 use super::{
     ExceededLimit, QuotaChange, QuotaFields, QuotaMeasure, QuotaSpecFields, set_status_amount,
+    user_share,
 };
 use crate::staged_txn::StagedTxn;
 
@@ -52,6 +53,8 @@ pub(crate) struct NewWork<'a> {
     pub(crate) plan: &'a DisplacementPlan,
     pub(crate) namespace: &'a str,
     pub(crate) class: NewWorkClass,
+    /// Whose work it is, if it is a Task that counts towards a user's share.
+    pub(crate) user: &'a str,
 }
 
 /// The search for victims under one entry of one quota. Amounts are in thousandths.
@@ -157,7 +160,11 @@ impl SpaceSearch<'_> {
         if self.is_admitted() {
             Ok(())
         } else {
-            Err(self.ended_work_advice() + &self.rows_advice())
+            let mut advice = String::new();
+            if self.measure == HistoryMeasure::Tasks {
+                advice = user_share::describe_users(&self.index, self.exceeded.limit);
+            }
+            Err(advice + &self.ended_work_advice() + &self.rows_advice())
         }
     }
 

@@ -39,6 +39,8 @@ pub(crate) struct NamespaceDisplacement {
     pub(crate) needed: BTreeSet<Bytes>,
     /// The stored work without the victims, from the first shortage on.
     pub(super) index: Option<WorkIndex>,
+    /// The Tasks that the request has added to each user's share so far.
+    pub(super) tasks_by_user: BTreeMap<String, usize>,
     /// The size of the victims, less that of their rows.
     pub(super) freed_bytes: usize,
 }

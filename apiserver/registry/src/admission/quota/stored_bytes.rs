@@ -181,6 +181,7 @@ fn quota_refusing_launch(
         plan: &trial_plan,
         namespace,
         class: NewWorkClass::Run,
+        user: "",
     };
     let mut trial = StagedTxn::new(staged.view().clone());
     let is_refused = launch.make_space(&mut trial, &key, &entry).is_err();

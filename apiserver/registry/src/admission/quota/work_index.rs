@@ -40,6 +40,15 @@ pub(super) struct HistoryTally {
     pub(super) oldest_first: OrdSet<(Timestamp, Bytes)>,
 }
 
+/// The Tasks of one user that cannot give way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct UserTasks {
+    /// Those that have not ended.
+    pub(super) live: usize,
+    /// Those that have ended and stay, without the Tasks of Pods.
+    pub(super) kept: usize,
+}
+
 /// Pairs of keys.
 type KeyRelation = OrdSet<(Bytes, Bytes)>;
 
@@ -54,6 +63,7 @@ pub(super) struct WorkIndex {
     /// From a parent to the dependants that have succeeded after its success.
     used_by: KeyRelation,
     tallies: [HistoryTally; HistoryMeasure::ALL.len()],
+    users: OrdMap<String, UserTasks>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,6 +137,10 @@ impl WorkIndex {
         &self.tallies[measure as usize]
     }
 
+    pub(super) const fn users(&self) -> &OrdMap<String, UserTasks> {
+        &self.users
+    }
+
     /// Returns the keys of the tasks of a Job or Framework.
     pub(super) fn members<'a>(&'a self, owner: &'a Bytes) -> impl Iterator<Item = &'a Bytes> {
         related(&self.members, owner)
@@ -190,11 +204,36 @@ impl WorkIndex {
         is_one_off && record.ended_at.is_some() && !record.is_held
     }
 
+    fn edit_user(&mut self, record: &WorkRecord, edit: IndexEdit) {
+        let Some(user) = &record.user else {
+            return;
+        };
+        let mut tasks = self.users.get(user).copied().unwrap_or_default();
+        let count = if record.ended_at.is_none() {
+            &mut tasks.live
+        } else if record.kind == WorkRecordKind::Task && !self.is_displaceable(record) {
+            &mut tasks.kept
+        } else {
+            return;
+        };
+        *count = match edit {
+            IndexEdit::Add => *count + 1,
+            IndexEdit::Remove => count.saturating_sub(1),
+        };
+
+        if tasks == UserTasks::default() {
+            self.users.remove(user);
+        } else {
+            self.users.insert(user.clone(), tasks);
+        }
+    }
+
     /// Adds or removes all that is derived from the record of a key.
     fn edit(&mut self, key: &Bytes, edit: IndexEdit) {
         let Some(record) = self.records.get(key).cloned() else {
             return;
         };
+        self.edit_user(&record, edit);
         let pair = |other: &Bytes| (other.clone(), key.clone());
         if let Some(owner) = &record.owner {
             edit.apply(&mut self.members, pair(owner));

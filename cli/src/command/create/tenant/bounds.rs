@@ -16,7 +16,8 @@ const NONE: &str = "none";
 
 const DEFAULT_OBJECTS_MAX: u32 = 1_000;
 
-/// This is how many ended runs are kept before the oldest give way. The entry `pods` bounds the others.
+/// This bounds the backlog, and the ended runs that are kept before the oldest give way. The entry `pods`
+/// bounds the tasks that run.
 const DEFAULT_TASKS_MAX: &str = "10000";
 
 const RESERVATIONS: &str = "count/reservations.stoa.dev";

@@ -157,14 +157,38 @@ fn applied_tasks_stay_within_a_ceiling_and_never_block_a_service() {
 #[test]
 fn the_newest_runs_survive_in_a_quota_full_of_applied_tasks() {
     let mut fixture = HistoryFixture::new();
-    fixture.limit(&json!({TASKS: 10}));
     for number in 0..10 {
         fixture.run_to_end(APPLY, &format!("a{number}"));
     }
+    fixture.limit(&json!({TASKS: 10}));
     for name in ["r1", "r2", "r3"] {
         fixture.run_to_end(RUN, name);
     }
     assert!(fixture.names("Task").ends_with("a9 r2 r3"));
+}
+
+#[test]
+fn a_backlog_fills_neither_pods_nor_the_whole_count() {
+    let mut fixture = HistoryFixture::new();
+    fixture.limit(&json!({TASKS: 10, "pods": 1}));
+    let backlog = Vec::from_iter((0..10).map(|number| task(&format!("t{number}"))));
+    let refusal = fixture.cluster.create_all(&backlog).unwrap_err();
+    assert!(refusal.contains("one user may have 9 of"), "{refusal}");
+    for waiting in &backlog[..9] {
+        fixture.create(RUN, waiting).unwrap();
+    }
+    let refusal = fixture.create(RUN, &task("more")).unwrap_err();
+    assert!(refusal.contains("\"ann\" has 9 Tasks"), "{refusal}");
+
+    fixture.create(CONTROLLER, &pod("p", "Never")).unwrap();
+    let refusal = fixture.create(CONTROLLER, &task("other")).unwrap_err();
+    assert!(refusal.contains("Tasks are \"ann\" (9)"), "{refusal}");
+
+    fixture.end("t0", "Finished");
+    fixture.create(RUN, &task("more")).unwrap();
+    let refusal = fixture.create(APPLY, &pod("q", "Never")).unwrap_err();
+    assert!(refusal.contains("limited: "), "{refusal}");
+    fixture.assert_usage_is_exact();
 }
 
 #[test]
