@@ -4,6 +4,8 @@ pub(crate) mod blocked;
 
 mod goal;
 
+mod success;
+
 mod timeout;
 
 use client::ListWatchUpdate;
@@ -152,8 +154,12 @@ impl ObjectWait<'_> {
                         Some(failure_hint(&target.kind, &target.name, namespace_flag)),
                     ),
                 };
-                let failure =
-                    CliError::new(format!("{} will not meet {goal}: {reason}", target.label()));
+                let label = target.label();
+                let failure = CliError::new(if matches!(goal, WaitGoal::Succeeded(_)) {
+                    format!("{label} will not succeed: {reason}")
+                } else {
+                    format!("{label} will not meet {goal}: {reason}")
+                });
                 Some(Err(match goal.typo_hint(&target.kind, object).or(next) {
                     Some(hint) => failure.hint(hint),
                     None => failure,

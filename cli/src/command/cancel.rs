@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use self::plan::CancelTarget;
-use super::work;
+use super::work::{self, NamedWork};
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
@@ -102,11 +102,11 @@ async fn request(cluster: &ClusterConnection, name: &str) -> CliResult<Option<Ca
 }
 
 async fn resolve(cluster: &ClusterConnection, text: &str) -> CliResult<(CancelTarget, Value)> {
-    let (name, indexes) = work::split_indexes(text)?;
-    let (work, object) = work::find(cluster, name).await?;
-    if let Some(indexes) = &indexes {
-        work::require_indexes(&work, &object, indexes)?;
-    }
+    let NamedWork {
+        work,
+        indexes,
+        object,
+    } = work::resolve(cluster, text).await?;
     if work.kind == WorkKind::Task {
         let task: Task = decode(&object)?;
         if task.spec.pod.is_some() && task_result(&task).is_none() {

@@ -1,14 +1,17 @@
 //! `stoa delete`.
 
+mod bare_names;
+
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::apply::DryRun;
+use super::work;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
-use crate::selection::{SelectionArgs, report_no_match};
+use crate::selection::{Selected, SelectionArgs, report_no_match};
 use crate::source::ManifestFlags;
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
@@ -16,7 +19,7 @@ use crate::wait::{self, WaitGoal, WaitTimeout};
 /// Flags of `delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND NAME... or KIND/NAME...; KIND alone with --all or -l
+    /// KIND NAME... or KIND/NAME...; KIND alone with --all or -l; the NAME alone of a task, group or Job
     #[arg(value_name = "KIND[/NAME]", required_unless_present = "files")]
     words: Vec<String>,
     #[command(flatten)]
@@ -90,13 +93,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     } else {
         "deleted"
     };
-    let selection = SelectionArgs {
-        manifests: Some(&args.manifests),
-        labels: args.selector.as_deref(),
-        all: args.all,
-        ..SelectionArgs::of(&args.words)
+    let Some(mut selected) = Box::pin(select(&args, outer)).await? else {
+        return Ok(());
     };
-    let mut selected = selection.objects(&args.connect.clone().or(outer)).await?;
     // `delete namespaces --all -n blue` would delete far more than `blue`.
     if let Some(one) = selected.targets.iter().find(|one| !one.kind.namespaced)
         && selected.cluster.namespace_is_fixed
@@ -129,7 +128,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             None if may_be_missing => Ok(()),
             None => {
                 let text = format!("{} {name:?} does not exist", one.kind.plural);
-                Err(CliError::new(text).with_code(CliExitCode::NotFound))
+                let error = CliError::new(text).with_code(CliExitCode::NotFound);
+                Err(match work::split_indexes(name) {
+                    Ok((array, Some(_))) if one.kind.kind == "Job" => {
+                        error.hint(bare_names::index_hint(array, name))
+                    }
+                    Ok(_) | Err(_) => error,
+                })
             }
         }
     });
@@ -144,6 +149,26 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         }
     }
     outcome
+}
+
+/// Returns `None` if the arguments are names of which none exists, and may be missing.
+async fn select(args: &Args, outer: &ConnectionFlags) -> CliResult<Option<Selected<TargetObject>>> {
+    let connect = args.connect.clone().or(outer);
+    let selection = SelectionArgs {
+        manifests: Some(&args.manifests),
+        labels: args.selector.as_deref(),
+        all: args.all,
+        ..SelectionArgs::of(&args.words)
+    };
+    let Some((cluster, kinds)) = work::connect_for_bare_names(selection, &connect).await? else {
+        return selection.objects(&connect).await.map(Some);
+    };
+    let words = bare_names::qualify(&cluster, &kinds, &args.words, args.ignore_not_found).await?;
+    if words.is_empty() {
+        report_no_match();
+        return Ok(None);
+    }
+    SelectionArgs::of(&words).objects(&connect).await.map(Some)
 }
 
 /// Deletes one object. Returns its UID, or `None` if it did not exist.

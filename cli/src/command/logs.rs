@@ -7,10 +7,10 @@ mod follow_job;
 mod index_printer;
 mod index_stream;
 mod job_runs;
+mod results;
 mod sources;
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 use clap::ValueEnum;
 use futures::StreamExt;
@@ -21,9 +21,9 @@ use why::explain;
 
 use self::job_runs::JobRuns;
 use self::sources::ContainerLog;
-use super::history;
 use super::pod_choice::TaskArg;
 use super::task_paths::{self, TaskPaths};
+use super::{history, work};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
@@ -32,12 +32,12 @@ use crate::name::TargetName;
 use crate::output;
 use crate::resume::{LogCopy, LogStreamError};
 use crate::target::TargetObject;
-use crate::wait::{self, WaitGoal};
+use crate::wait::{self, WaitGoal, WaitTimeout};
 
 /// The default of `--tail` with a selector, as in kubectl.
 const SELECTOR_TAIL_LINES: i64 = 10;
 
-const TASK_HELP: &str = "NAME of a task or an array, NAME_INDEX, task/NAME, pod/NAME, or one Pod of \
+const TASK_HELP: &str = "NAME of a task or an array, NAME_7, NAME_1,5-9, task/NAME, pod/NAME, or one Pod of \
     deployment/NAME, job/NAME, service/NAME and so on";
 
 /// Flags of `logs`.
@@ -76,8 +76,19 @@ pub(crate) struct Args {
     /// Prefix each line with a timestamp
     #[arg(long)]
     timestamps: bool,
-    /// Output stream to show
-    #[arg(long, default_value = "all", value_name = "STREAM")]
+    /// For an array: print only the output of each index's last success, in order; fails if an index has none
+    #[arg(long, conflicts_with_all = [
+        "selector", "follow", "tail", "since", "since_time", "container", "container_word", "all_containers",
+        "prefix", "timestamps", "attempt", "previous", "all_pods",
+    ])]
+    results: bool,
+    /// Output stream to show; with --results, stdout
+    #[arg(
+        long,
+        default_value_if("results", "true", "stdout"),
+        default_value = "all",
+        value_name = "STREAM"
+    )]
     stream: LogStreamArg,
     /// Show the logs of this attempt, counted from 0 [default: the latest, and all for an array]
     #[arg(long, value_name = "N")]
@@ -166,6 +177,9 @@ fn parse_since(text: &str) -> Result<Span, String> {
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster_for_reading().await?;
     let logs = match &args.task {
+        Some(task) if args.results => {
+            return Box::pin(results::print(&cluster, &args, &task.task)).await;
+        }
         Some(task) => match JobRuns::find(&cluster, &task.task).await? {
             Some(runs) if runs.is_array => {
                 return Box::pin(array::print(&cluster, &args, task, &runs)).await;
@@ -179,7 +193,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
                     return Box::pin(array::print_displaced(&cluster, &args, task, found)).await;
                 }
                 Some(found) => displaced::logs(&args, task, found)?,
-                None => Box::pin(sources::of_chosen(&cluster, &args, task)).await?,
+                None => {
+                    // No object has such a name, and the resolver says what is wrong with it.
+                    if task.task.contains('_') {
+                        Box::pin(work::resolve(&cluster, &task.task)).await?;
+                    }
+                    Box::pin(sources::of_chosen(&cluster, &args, task)).await?
+                }
             },
         },
         None => sources::selected(&cluster, &args).await?,
@@ -352,7 +372,7 @@ async fn wait_until_started(
         name: TargetName::new(name)?,
     };
     // Effectively no timeout: the user stops it with Ctrl-C.
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(365 * 86_400);
+    let deadline = WaitTimeout::YEAR.deadline();
     wait::until(cluster, &one, &WaitGoal::Started, deadline).await
 }
 

@@ -22,7 +22,7 @@ const SEARCHED_KINDS: &str = "deployments,statefulsets,daemonsets,cronjobs,jobs,
 /// Flags of `why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND/NAME..., e.g. task/count-words; a NAME of any kind; or a KIND, to list its problems
+    /// KIND/NAME..., e.g. task/count-words; a NAME of any kind; NAME_7 or NAME_1,5-9; or a KIND, to list its problems
     /// [default: list all problems]
     #[arg(value_name = "KIND/NAME")]
     words: Vec<String>,
@@ -62,11 +62,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         );
     }
     let targets = match &args.words[..] {
-        [text] if index::is_index(text) => {
-            let Some(job) = Box::pin(index::print_runs(&cluster, text)).await? else {
-                return Ok(());
-            };
-            vec![(kinds.resolve("jobs")?.clone(), TargetName::new(&job)?)]
+        words if words.iter().all(|word| index::is_index(word)) => {
+            let mut jobs = Vec::new();
+            for text in words {
+                if let Some(job) = Box::pin(index::print_runs(&cluster, text)).await? {
+                    jobs.push((kinds.resolve("jobs")?.clone(), TargetName::new(&job)?));
+                }
+            }
+            jobs
         }
         [name] if !name.contains('/') => {
             find_by_name(&cluster, &kinds, &TargetName::new(name)?).await?
@@ -169,7 +172,7 @@ fn render(why: &Why, prefix: &str, suffix: &str) -> Vec<String> {
 }
 
 /// Returns the objects with this name, without the Task of a Pod.
-async fn find_by_name(
+pub(super) async fn find_by_name(
     cluster: &ClusterConnection,
     kinds: &Kinds,
     name: &TargetName,

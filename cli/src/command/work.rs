@@ -2,13 +2,99 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef};
+use manifests::dependency::{self, WorkKind, WorkRef};
 use manifests::kinds::Task;
 use manifests::workload::{COMPLETION_INDEX_KEY, IndexSet};
 use serde_json::Value;
 
 use crate::cluster::{ClusterConnection, decode, path_segment, with_query};
+use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::kinds::Kinds;
+use crate::selection::SelectionArgs;
+
+/// What an argument names.
+#[derive(Debug)]
+pub(super) struct NamedWork {
+    pub(super) work: WorkRef,
+    /// Indexes that the work has, unless the argument names all of it.
+    pub(super) indexes: Option<IndexSet>,
+    pub(super) object: Value,
+}
+
+/// Reads what `NAME`, `NAME_7` or `NAME_1,5-9` names, each also after `KIND/`.
+pub(super) async fn resolve(cluster: &ClusterConnection, text: &str) -> CliResult<NamedWork> {
+    let (name, indexes) = split_indexes(text)?;
+    let mut found = None;
+    // Only a Job has indexes, so a task of the same name does not make them ambiguous.
+    if indexes.is_some()
+        && let Ok(job) = WorkRef::parse(name, WorkKind::Job)
+    {
+        let object = cluster.find(&object_path(cluster, &job)).await?;
+        found = object.map(|object| (job, object));
+    }
+    let (work, object) = match found {
+        Some(found) => found,
+        None => find(cluster, name).await?,
+    };
+    if let Some(indexes) = &indexes {
+        require_indexes(&work, &object, indexes)?;
+    }
+    Ok(NamedWork {
+        work,
+        indexes,
+        object,
+    })
+}
+
+/// Returns a connection and its kinds if the arguments are names without a kind. Whatever kubectl accepts
+/// has kubectl's meaning, so a word that is also a kind is the kind.
+pub(super) async fn connect_for_bare_names(
+    selection: SelectionArgs<'_>,
+    connect: &ConnectionFlags,
+) -> CliResult<Option<(ClusterConnection, Kinds)>> {
+    let has_files = selection.manifests.is_some_and(|all| !all.files.is_empty());
+    let Some((first, others)) = selection.words.split_first() else {
+        return Ok(None);
+    };
+    let (name, _) = first.split_once('_').unwrap_or((first, ""));
+    if name.contains(['/', ',']) || has_files || selection.all || selection.labels.is_some() {
+        return Ok(None);
+    }
+    // This also leaves empty words to the check that needs no request.
+    if Kinds::built_in().resolve_all(first).is_ok() || others.iter().any(String::is_empty) {
+        return Ok(None);
+    }
+
+    let cluster = connect.cluster().await?;
+    let kinds = Kinds::discover(&cluster).await?;
+    if kinds.resolve_all(first).is_ok() {
+        return Ok(None);
+    }
+    if let Some(kind) = others.iter().find(|word| kinds.resolve_all(word).is_ok()) {
+        let error = CliError::usage(format!(
+            "{kind:?} is a kind, but {first:?} before it is none"
+        ));
+        return Err(error.hint("write KIND NAME..., or KIND/NAME for each object"));
+    }
+    Ok(Some((cluster, kinds)))
+}
+
+/// Splits names that have commas between them. Numbers after `NAME_7` continue its indexes.
+pub(super) fn split_names(list: &str) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for part in list.split(',') {
+        let is_range = part.bytes().all(|byte| b"0123456789-]".contains(&byte));
+        match names.last_mut() {
+            Some(last) if is_range && last.contains('_') && !last.ends_with(']') => {
+                last.push(',');
+                last.push_str(part);
+            }
+            Some(_) | None => names.push(part.to_owned()),
+        }
+    }
+    names
+}
 
 /// Returns the path of the kind's objects in the connection's namespace.
 pub(super) fn collection_path(cluster: &ClusterConnection, kind: WorkKind) -> String {
@@ -51,19 +137,13 @@ pub(super) async fn find(cluster: &ClusterConnection, text: &str) -> CliResult<(
     })
 }
 
-/// Splits Slurm's notation for indexes of an array: `NAME_7`, `NAME_1,5-9` or `NAME_[1,5-9]`. No name
-/// contains `_`.
+/// Splits Slurm's notation for indexes of an array: `NAME_7`, `NAME_1,5-9` or `NAME_[1,5-9]`.
 pub(super) fn split_indexes(text: &str) -> CliResult<(&str, Option<IndexSet>)> {
-    let Some((name, list)) = text.split_once('_') else {
-        return Ok((text, None));
-    };
-    let list = list.trim_start_matches('[').trim_end_matches(']');
-    let parse = |list| IndexSet::parse(Some(list), i32::MAX);
-    if list.split(',').any(|range| parse(range).is_empty()) {
+    dependency::indexes::split_indexes(text).ok_or_else(|| {
+        let (name, _) = text.split_once('_').unwrap_or_default();
         let error = CliError::usage(format!("{text:?}: expected indexes after _"));
-        return Err(error.hint(format!("write e.g. {name}_7 or {name}_1,5-9")));
-    }
-    Ok((name, Some(parse(list))))
+        error.hint(format!("write e.g. {name}_7 or {name}_1,5-9"))
+    })
 }
 
 /// Fails unless the object is a Job that has all these indexes.
@@ -142,6 +222,12 @@ pub(super) async fn list_tasks(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_continue_the_indexes_before_them() {
+        let names = split_names("a_1,5-9,b,7,job/c_[1,2],3");
+        assert_eq!(names, ["a_1,5-9", "b", "7", "job/c_[1,2]", "3"]);
+    }
 
     #[test]
     fn indexes_follow_the_name_as_in_slurm() {

@@ -5,11 +5,13 @@ use std::fmt;
 use std::str::FromStr;
 
 use manifests::jsonpath::JsonPathTemplate;
+use manifests::workload::IndexSet;
 use serde_json::Value;
 use why::workload::{WorkloadPhase, WorkloadView};
 
+use super::success;
 use crate::final_state::{self, FinalResult, StatusFinality};
-use crate::header::{CommonStatus, ObjectIdentity};
+use crate::header::{CommonStatus, ObjectHeader, ObjectIdentity};
 use crate::kinds::DiscoveredKind;
 
 /// The state to wait for.
@@ -32,6 +34,8 @@ pub(crate) enum WaitGoal {
     Started,
     /// The workload's controller has nothing left to do. Any other kind meets this at once.
     RolledOut,
+    /// The work has succeeded, or these indexes of it have.
+    Succeeded(Option<IndexSet>),
 }
 
 /// Whether an object meets a goal.
@@ -97,6 +101,7 @@ impl fmt::Display for WaitGoal {
             },
             Self::Started => f.write_str("its start"),
             Self::RolledOut => f.write_str("its spec"),
+            Self::Succeeded(_) => f.write_str("its success"),
         }
     }
 }
@@ -143,6 +148,10 @@ impl WaitGoal {
                     WorkloadPhase::Done | WorkloadPhase::Stopped
                 )
             }),
+            Self::Succeeded(indexes) => {
+                let kind = ObjectHeader::of(object).kind;
+                success::result(kind, object, indexes.as_ref()) == Some(FinalResult::Succeeded)
+            }
             Self::Started => {
                 let state = CommonStatus::of(object).state.unwrap_or("Pending");
                 !matches!(state, "Pending" | "Staging" | "Starting")
@@ -153,6 +162,16 @@ impl WaitGoal {
     /// Evaluates the goal against an object of this kind. A terminal status is final, and the
     /// status of an earlier run is ignored.
     pub(super) fn evaluate(&self, kind: &str, object: &Value) -> GoalStatus {
+        if let Self::Succeeded(indexes) = self {
+            return match success::result(kind, object, indexes.as_ref()) {
+                Some(FinalResult::Succeeded) => GoalStatus::Met,
+                Some(end) => GoalStatus::Unsatisfiable(end),
+                None if success::always_restarts(kind, object) => {
+                    GoalStatus::Unsatisfiable(FinalResult::Failed("it always restarts".to_owned()))
+                }
+                None => GoalStatus::Pending,
+            };
+        }
         let met = self.is_met(Some(object));
         let open = if met {
             GoalStatus::Met
@@ -189,7 +208,7 @@ impl WaitGoal {
 
     fn is_about_status(&self) -> bool {
         match self {
-            Self::Condition { .. } | Self::RolledOut => true,
+            Self::Condition { .. } | Self::RolledOut | Self::Succeeded(_) => true,
             Self::Path { text, .. } => text.contains("status"),
             Self::Created | Self::Deleted { .. } | Self::Started => false,
         }
@@ -199,7 +218,11 @@ impl WaitGoal {
     pub(super) const fn allows_missing_object(&self) -> bool {
         match self {
             Self::Created | Self::Deleted { .. } => true,
-            Self::Condition { .. } | Self::Path { .. } | Self::Started | Self::RolledOut => false,
+            Self::Condition { .. }
+            | Self::Path { .. }
+            | Self::Started
+            | Self::RolledOut
+            | Self::Succeeded(_) => false,
         }
     }
 
@@ -226,7 +249,8 @@ impl WaitGoal {
             | Self::Created
             | Self::Deleted { .. }
             | Self::Started
-            | Self::RolledOut => None,
+            | Self::RolledOut
+            | Self::Succeeded(_) => None,
         }
     }
 }

@@ -31,6 +31,12 @@ impl FromStr for WaitTimeout {
 }
 
 impl WaitTimeout {
+    /// kubectl's default for `wait`.
+    pub(crate) const KUBECTL_DEFAULT: Self = Self(Duration::from_secs(30));
+
+    /// Effectively no limit.
+    pub(crate) const YEAR: Self = Self(Duration::from_secs(365 * 86_400));
+
     /// Returns the deadline of a wait that starts now. Falls back to one week on overflow.
     pub(crate) fn deadline(self) -> Instant {
         let now = Instant::now();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{SemanticValidator, ValueAtPath};
-use crate::dependency::{PARENTS_MAX, RequiredEnd, WorkKind, WorkRef, annotation_entries};
+use crate::dependency::{Dependency, PARENTS_MAX, RequiredEnd, WorkKind, annotation_entries};
 use crate::schema::FieldError;
 
 /// Returns the errors in the annotations with which a Job names its parents.
@@ -27,7 +27,8 @@ fn entry_errors<'a>(
 ) -> Vec<FieldError> {
     let mut seen = BTreeSet::new();
     let errors = entries.enumerate().filter_map(|(index, (path, text))| {
-        let reason = match WorkRef::parse(text, own) {
+        let parsed = Dependency::parse(text, own, RequiredEnd::Any);
+        let reason = match parsed.map(|dependency| dependency.label()) {
             Err(problem) => problem,
             Ok(_) if index == PARENTS_MAX => format!(
                 "at most {PARENTS_MAX} parents are allowed; depend on a group or Job of them instead"

@@ -4,7 +4,7 @@ use manifests::codec;
 use manifests::condition::Condition;
 use manifests::csi::PROVISIONER_ANNOTATIONS;
 use manifests::dependency::{
-    Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef, annotation_entries,
+    Dependency, DependencyState, RequiredEnd, WorkKind, annotation_entries,
 };
 use manifests::kinds::GROUP;
 use manifests::storage::{
@@ -101,12 +101,7 @@ fn remove_met_dependencies(object: &mut Value, kind: WorkKind) {
         codec::from_value(&object["status"]["conditions"]).unwrap_or_default();
     for required in RequiredEnd::ALL {
         let is_met = |text: &str| {
-            WorkRef::parse(text, kind).is_ok_and(|parent| {
-                let dependency = Dependency {
-                    parent,
-                    required,
-                    is_optional: false,
-                };
+            Dependency::parse(text, kind, required).is_ok_and(|dependency| {
                 dependency.recorded(&conditions) == Some(DependencyState::Met)
             })
         };

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::workload::IndexSet;
+
 use super::work::{Work, WorkKey, WorkProgress};
 use crate::object_cache::ObjectCache;
 
@@ -40,10 +42,15 @@ impl AncestorIndex {
         }
     }
 
-    /// Returns what a parent counts as for its dependants.
-    pub(super) fn progress(&self, cache: &ObjectCache, key: &WorkKey) -> WorkProgress {
+    /// Returns what a parent, or these indexes of it, count as for its dependants.
+    pub(super) fn progress(
+        &self,
+        cache: &ObjectCache,
+        key: &WorkKey,
+        indexes: Option<&IndexSet>,
+    ) -> WorkProgress {
         let inherited = self.inherited.get(key).copied();
-        inherited.unwrap_or_else(|| WorkProgress::of(Work::find(cache, key)))
+        inherited.unwrap_or_else(|| WorkProgress::of_indexes(Work::find(cache, key), indexes))
     }
 
     /// Applies the observed changes. Returns the steps that now count as something else.

@@ -2,7 +2,6 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::data_version::DataVersion;
 use manifests::kinds::{GROUP, Task};
 use manifests::workload::{ARRAY_MANAGER, RERUN_ANNOTATION};
 use objects::status::{StatusCause, StatusError};
@@ -11,7 +10,6 @@ use serde_json::{Value, json};
 use super::step::AdmittedWrites::Create;
 use super::step::{AdmissionStep, step};
 use super::{FRAMEWORKS, LIMIT_RANGES, POOLS, QUOTAS, TASKS, run_steps, validate};
-use crate::data_version::stored_version;
 use crate::plugins::{
     AdmissionAttributes, limit_range, pilot, pods_only, resource_quota, run_time, security,
 };
@@ -40,7 +38,7 @@ pub(super) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 
     let resource = &request.write.resource;
     // An earlier server knows no pilots, and would drop their fields.
-    if !are_servers_upgraded(request) {
+    if !request.are_servers_upgraded() {
         let text = "the servers are being upgraded, and arrays need the new release on all of them; \
             submit it again after the upgrade";
         return Err(resource.forbidden(&request.object, text));
@@ -57,12 +55,6 @@ pub(super) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 
     let task = first_pilot(request, namespace)?;
     try_pilot(request, &task).map_err(|refusal| refusal.with_path_prefix("spec.template"))
-}
-
-fn are_servers_upgraded(request: &AdmissionAttributes<'_>) -> bool {
-    #[cfg(test)]
-    let _reads = crate::testing::UnorderedReads::enter();
-    stored_version(request.staged.view()) >= DataVersion::CURRENT
 }
 
 /// Returns a pilot of the admitted array. It plans no write.
