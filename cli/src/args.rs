@@ -81,7 +81,7 @@ pub(crate) enum CliCommand {
     Why(why::Args),
     /// List the work that waits, in order, with its cause and expected start
     Queue(queue::Args),
-    /// List each run's wait, time, peak memory and result
+    /// List each run's user, times, usage, host and result
     Runs(runs::Args),
     /// Show the usage of agents, tasks, pools, clients or namespaces
     Top(top::Args),

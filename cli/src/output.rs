@@ -1,5 +1,7 @@
 //! Command output: aligned tables, server-side tables, and the `-o` formats.
 
+pub(crate) mod csv;
+
 pub(crate) mod format;
 
 pub(crate) mod go_template;

@@ -5,6 +5,7 @@
 mod arithmetic;
 mod go;
 mod notation;
+mod point;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -19,6 +20,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use self::go::parse_go_duration;
 #[doc(hidden)]
 pub use self::notation::{normalize_fields, normalize_text};
+#[doc(hidden)]
+pub use self::point::{TimeError, parse_time};
 
 /// A non-negative duration in whole milliseconds, written as `1h30m` or as a number of seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -33,9 +33,12 @@ pub struct RunExit {
     pub started_us: Option<i64>,
     /// The time at which the run ended, in Unix microseconds.
     pub finished_us: i64,
-    /// The most memory that the run's cgroup has used, if the kernel records that.
+    /// The most memory that the run has used, without its page cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak_memory_bytes: Option<i64>,
+    /// The CPU time of its processes, in microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_us: Option<u64>,
     /// How much of the output the logs could not take.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_output_bytes: Option<NonZeroU64>,
@@ -194,6 +197,7 @@ impl RunExit {
             started_us,
             finished_us: now_us,
             peak_memory_bytes: None,
+            cpu_us: None,
             lost_output_bytes: None,
             fork_refusal: None,
         }

@@ -24,8 +24,6 @@ pub struct IndexExit {
     pub exit: RunExit,
     /// Why it was stopped, if it was.
     pub killed: Option<StopReason>,
-    /// The CPU time of its processes, in microseconds.
-    pub cpu_us: Option<u64>,
 }
 
 /// What a pilot's journal has gained since it was last read, and the pilot's state at its end.

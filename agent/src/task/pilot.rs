@@ -156,7 +156,6 @@ fn push_interrupted(
         id,
         exit,
         killed: None,
-        cpu_us: None,
     };
     push_row(table, &ended, status);
 }
@@ -180,7 +179,7 @@ fn push_row(table: &mut RunTable, ended: &IndexExit, status: TerminalStatus) {
         result: &result,
         finished_ms: exit.finished_us / 1_000,
         duration_ms: duration_us.map(|us| us.unsigned_abs() / 1_000),
-        cpu_ms: ended.cpu_us.map(|us| us / 1_000),
+        cpu_ms: exit.cpu_us.map(|us| us / 1_000),
         peak_memory_kib: exit
             .peak_memory_bytes
             .map(|bytes| bytes.unsigned_abs() / 1_024),

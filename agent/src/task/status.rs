@@ -146,6 +146,7 @@ pub(super) struct ObservedStatus {
     started_us: Option<i64>,
     finished_us: Option<i64>,
     peak_memory_bytes: Option<i64>,
+    cpu_us: Option<u64>,
     not_enforced: Vec<String>,
     conditions: Vec<Condition>,
     containers: Option<Arc<ContainersReport>>,
@@ -178,6 +179,7 @@ impl ObservedStatus {
             started_us,
             finished_us: end.map(|end| end.finished_us),
             peak_memory_bytes: end.and_then(|end| end.peak_memory_bytes),
+            cpu_us: end.and_then(|end| end.cpu_us),
             not_enforced: notes.not_enforced.clone(),
             conditions: notes.conditions.clone(),
             containers: match (&notes.containers, &notes.paused) {
@@ -286,6 +288,9 @@ impl ObservedStatus {
         }
         if let Some(bytes) = self.peak_memory_bytes {
             patch["peakMemoryBytes"] = json!(bytes);
+        }
+        if let Some(us) = self.cpu_us {
+            patch["cpuMilliseconds"] = json!(us / 1_000);
         }
         if let Some(result) = self.checks.result {
             patch["checkResult"] = json!(result);

@@ -20,7 +20,7 @@ pub const TIERS: [UsageTier; 3] = [
     UsageTier::new(600, 86_400, 32),
 ];
 
-/// How many days pools are kept, so that a month can still be billed two months later.
+/// How many days pools and users are kept, so that a month can still be billed two months later.
 const BILLED_DAYS: usize = 100;
 
 /// One resolution of the history.
@@ -192,7 +192,7 @@ impl UsageCatalog {
             tier,
             start_s,
             is_merged: false,
-            // There are too few pools for packs to save anything.
+            // There are too few pools and users for packs to save anything.
             is_packed: !kind.is_billed(),
         }
     }
@@ -215,14 +215,15 @@ impl UsageCatalog {
         self.segments.reverse();
     }
 
-    /// Drops segments until the rest fit: the oldest of tasks and agents first, those of pools last.
+    /// Drops segments until the rest fit: the oldest of tasks and agents first, then those of users, and
+    /// those of pools last.
     pub(crate) fn evict(&mut self, tiers: &[UsageTier], bytes_max: u64) {
         let end_s = |one: &UsageSegment| one.start_s + tiers[one.tier].window_s;
         while self.extents().map(|extent| extent.bytes).sum::<u64>() > bytes_max {
             let all = self.segments.iter().enumerate();
             let all = all.filter(|(_, one)| one.extent.bytes > 0);
-            let Some((at, _)) = all.min_by_key(|(_, one)| (one.kind.is_billed(), end_s(one)))
-            else {
+            let rank = |kind: UsageKind| (kind.is_billed(), kind.is_bounded());
+            let Some((at, _)) = all.min_by_key(|(_, one)| (rank(one.kind), end_s(one))) else {
                 return;
             };
             let dropped = self.segments.remove(at);

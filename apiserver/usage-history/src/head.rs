@@ -27,14 +27,15 @@ struct HeadSeries {
 }
 
 impl UsageHead {
-    /// Adds the samples. Beyond `series_max`, only pools get a series; returns false if a sample
-    /// was left out for that.
+    /// Adds the samples. Beyond `series_max`, only pools and as many users again get a series; returns
+    /// false if a sample was left out for that.
     pub(crate) fn add(&mut self, interval: &UsageInterval, series_max: usize) -> bool {
         let mut is_complete = true;
         for (subject, sample) in &interval.samples {
+            let allowed = series_max * (1 + usize::from(subject.kind.is_billed()));
             if let Some(series) = self.series.get_mut(subject) {
                 series.block.push(interval.start_s, sample);
-            } else if subject.kind.is_billed() || self.series.len() < series_max {
+            } else if subject.kind.is_bounded() || self.series.len() < allowed {
                 let mut series = HeadSeries {
                     number: self.series.len(),
                     ..HeadSeries::default()

@@ -1,5 +1,5 @@
-//! The usage history of one replica: what tasks, agents and pools used and were allocated, every 10
-//! seconds for an hour, every minute for a day, and every ten minutes for a month.
+//! The usage history of one replica: what tasks, users, agents and pools used and were allocated, every
+//! 10 seconds for an hour, every minute for a day, and every ten minutes for a month.
 //!
 //! It is never part of the replicated state, and no failure of it stops the server. It knows no
 //! kinds and no HTTP: the API server feeds the meter, and authorises the queries.

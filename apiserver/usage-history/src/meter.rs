@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry;
 use std::mem;
 
 use crate::sample::{UsageQuantities, UsageSample};
-use crate::subject::{UsageKind, UsageSubject};
+use crate::subject::{USERS_RECORDED, UsageKind, UsageSubject};
 
 /// The shortest part of a backlog that is left for the next interval.
 const REMAINDER_S_MIN: f64 = 1.0;
@@ -26,6 +26,8 @@ pub struct ChargedRun {
     pub agent: UsageSubject,
     /// The pool that is charged.
     pub pool: UsageSubject,
+    /// Whose run it is.
+    pub user: UsageSubject,
     /// What it is charged for. The used amounts are 0.
     pub allocated: UsageQuantities<f64>,
 }
@@ -73,6 +75,8 @@ struct AgentUsageAccount {
 struct UsageCounter {
     /// The time and the CPU time of the last reading.
     last: Option<(u64, u64)>,
+    /// The memory of the last reading.
+    memory_bytes: Option<u64>,
     /// What has been measured, and is not yet in a sample.
     backlog: UsageSample,
     /// The time between the last two readings.
@@ -121,6 +125,21 @@ impl UsageMeter {
         };
         ended.charge(at_ms);
         self.ended.push(ended);
+    }
+
+    /// Notes what a run has used by its end: all its CPU time, and its peak memory. Call it before
+    /// [`Self::set_task`] ends the run. A short run has no other reading.
+    pub fn read_last(
+        &mut self,
+        at_ms: u64,
+        task: &(String, String),
+        attempt: u32,
+        total: UsageReading,
+    ) {
+        let account = self.runs.get_mut(task);
+        if let Some(account) = account.filter(|account| account.run.attempt == attempt) {
+            account.counter.read_last(at_ms, total);
+        }
     }
 
     /// Notes an agent with its number of cores, or that it was deleted.
@@ -187,10 +206,10 @@ impl UsageMeter {
         let start_ms = mem::replace(&mut self.start_ms, end_ms);
         let length_s = seconds(start_ms, end_ms);
         let mut sums = BTreeMap::new();
-        sums.insert(
-            UsageSubject::named(UsageKind::Replica, ""),
-            active(length_s),
-        );
+        for name in ["", USERS_RECORDED] {
+            let replica = UsageSubject::named(UsageKind::Replica, name);
+            sums.insert(replica, active(length_s));
+        }
         for (subject, agent) in &mut self.agents {
             let mut sample = agent.counter.take(length_s);
             sample.active_seconds = seconds(agent.since_ms.max(start_ms), end_ms);
@@ -207,7 +226,9 @@ impl UsageMeter {
                 };
             }
             sample += account.counter.take(length_s);
-            *sums.entry(account.run.pool.clone()).or_default() += sample;
+            for payer in [&account.run.pool, &account.run.user] {
+                *sums.entry(payer.clone()).or_default() += sample;
+            }
             tasks.push((account.run.task.clone(), sample));
         }
         self.ended
@@ -236,6 +257,7 @@ impl RunAccount {
 impl UsageCounter {
     /// Adds the use since the last reading, unless a poll since then has lacked one.
     fn read(&mut self, now_ms: u64, polled_ms: u64, reading: UsageReading, cores: f64) {
+        self.memory_bytes = Some(reading.memory_bytes);
         let last = self.last.replace((now_ms, reading.cpu_us));
         let Some((last_ms, last_us)) = last.filter(|(last_ms, _)| *last_ms >= polled_ms) else {
             return;
@@ -255,6 +277,18 @@ impl UsageCounter {
         self.backlog.measured_seconds += period_s;
         self.backlog.totals.cpu_used += cpu_s;
         self.backlog.totals.memory_used += reading.memory_bytes as f64 * period_s;
+    }
+
+    /// Adds the rest of a run's use. Its peak stands for its memory only if it has had no reading.
+    fn read_last(&mut self, end_ms: u64, total: UsageReading) {
+        let Some((last_ms, last_us)) = self.last else {
+            return;
+        };
+        let reading = UsageReading {
+            cpu_us: total.cpu_us.max(last_us),
+            memory_bytes: self.memory_bytes.unwrap_or(total.memory_bytes),
+        };
+        self.read(end_ms.max(last_ms + 1), last_ms, reading, f64::INFINITY);
     }
 
     /// Takes one interval's part of the backlog, and whatever is left from earlier readings.

@@ -56,10 +56,10 @@ pub struct UsageHistory {
     pub resume: Option<String>,
 }
 
-/// The usage of one task, agent or pool.
+/// The usage of one task, user, agent or pool.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UsageSeries {
-    /// A task's namespace.
+    /// The namespace of a task or user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// Its name.
@@ -190,7 +190,7 @@ impl QuerySteps {
 /// Returns a subject's series, unless it has nothing in the range.
 ///
 /// The points of a task or agent are averages over the time that it was there and measured. Those of
-/// a pool are averages over the recorded time, so a pool without tasks has 0.
+/// a pool or user are averages over the recorded time, so a pool without tasks has 0.
 pub(crate) fn series(
     (kind, key): (UsageKind, &str),
     sums: &[UsageSample],
@@ -205,7 +205,7 @@ pub(crate) fn series(
                 own.active_seconds
             };
             let is_known = own_s > 0.0 || own.active_seconds == 0.0;
-            let length_s = if kind == UsageKind::Pool && is_known {
+            let length_s = if kind.is_billed() && is_known {
                 recorded.active_seconds
             } else {
                 own_s

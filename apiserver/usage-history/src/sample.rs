@@ -29,7 +29,7 @@ pub struct UsageQuantities<T> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UsageSample {
-    /// How long a task held resources, or an agent existed. For a pool, the sum over its tasks.
+    /// How long a task held resources, or an agent existed. For a pool or user, the sum over its tasks.
     pub active_seconds: f64,
     /// For how much of that time the use was measured.
     pub measured_seconds: f64,

@@ -7,10 +7,14 @@ use serde::{Deserialize, Serialize};
 /// Ends each field of a key. No name or uid contains it.
 const END: char = '\0';
 
+/// The replica's series for the time in which it has recorded users. The one without a name is for the
+/// other kinds, which a history may have from an earlier time.
+pub(crate) const USERS_RECORDED: &str = "users";
+
 /// The kinds of subjects. The order is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum UsageKind {
-    /// The replica itself. Its one series shows when it was recording.
+    /// The replica itself. Its series show when it was recording.
     Replica,
     /// A ResourcePool.
     Pool,
@@ -18,13 +22,27 @@ pub enum UsageKind {
     Agent,
     /// A Task or Pod.
     Task,
+    /// The tasks of one user in one namespace.
+    User,
 }
 
 impl UsageKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Replica, Self::Pool, Self::Agent, Self::Task];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Replica,
+        Self::Pool,
+        Self::Agent,
+        Self::Task,
+        Self::User,
+    ];
 
     /// Returns true for what a bill is made of. It is kept longest, and dropped last.
     pub(crate) fn is_billed(self) -> bool {
+        matches!(self, Self::Replica | Self::Pool | Self::User)
+    }
+
+    /// Returns true for a kind whose series only administrators can add. A tenant can have any number of
+    /// ServiceAccounts, which must not displace the bill of pools.
+    pub(crate) fn is_bounded(self) -> bool {
         matches!(self, Self::Replica | Self::Pool)
     }
 }
@@ -51,6 +69,15 @@ impl UsageSubject {
         let kind = UsageKind::Task;
         Self { kind, key }
     }
+
+    /// A user in a namespace. The name is empty if the user is not known.
+    #[must_use]
+    pub fn user((namespace, namespace_uid): (&str, &str), name: &str) -> Self {
+        // Identity providers choose these names.
+        let key = join(&[namespace, namespace_uid, &name.replace(END, " ")]).into();
+        let kind = UsageKind::User;
+        Self { kind, key }
+    }
 }
 
 /// The series of one kind whose keys have a prefix.
@@ -61,7 +88,7 @@ pub struct UsageScope {
 }
 
 impl UsageScope {
-    /// Selects by the name and uid of a task's namespace, if given, and then by name.
+    /// Selects by the name and uid of a namespace, if given, and then by name.
     #[must_use]
     pub fn new(kind: UsageKind, namespace: Option<(&str, &str)>, name: Option<&str>) -> Self {
         let namespace = namespace.into_iter().flat_map(|(name, uid)| [name, uid]);
@@ -95,6 +122,7 @@ fn join(fields: &[&str]) -> String {
 pub(crate) fn parse_key(key: &str) -> (Option<&str>, &str, Option<&str>) {
     match key.split_terminator(END).collect::<Vec<_>>()[..] {
         [namespace, _, name, uid] => (Some(namespace), name, Some(uid)),
+        [namespace, _, user] => (Some(namespace), user, None),
         _ => (None, key.trim_end_matches(END), None),
     }
 }

@@ -1,5 +1,7 @@
-//! `stoa runs`: one table with each run's wait, time, usage, result and host.
+//! `stoa runs`: one table with each run's user, times, request, usage, result, host and item.
 
+mod columns;
+mod filter;
 mod job_rows;
 mod listing;
 mod print;
@@ -10,8 +12,10 @@ mod stored_rows;
 use manifests::dependency::WorkRef;
 use manifests::workload::IndexSet;
 
+use self::filter::RunFilter;
 use self::listing::RunListing;
-use self::read::RunScope;
+use self::print::TableFlags;
+use self::read::{LargeArrays, RunScope};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -23,9 +27,11 @@ pub(crate) struct Args {
     /// Tasks, groups, arrays or other Jobs: NAME or KIND/NAME; for indexes of an array, NAME_7 or NAME_1,5-9 [default: all of the namespace]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
-    /// Output format: yaml, json or jsonpath=TEMPLATE
-    #[arg(short, long, value_name = "FORM")]
-    output: Option<OutputFormat>,
+    #[command(flatten)]
+    filter: RunFilter,
+    /// Output format: wide (with user, start and request), csv, yaml, json or jsonpath=TEMPLATE
+    #[arg(short, long, value_name = "FORM", value_parser = parse_format)]
+    output: Option<RunsFormat>,
     /// Do not print the column headings
     #[arg(long)]
     no_headers: bool,
@@ -33,11 +39,28 @@ pub(crate) struct Args {
     connect: ConnectionFlags,
 }
 
+#[derive(Clone, Debug)]
+enum RunsFormat {
+    Wide,
+    Csv,
+    Items(OutputFormat),
+}
+
+fn parse_format(text: &str) -> Result<RunsFormat, String> {
+    match text {
+        "wide" => Ok(RunsFormat::Wide),
+        "csv" => Ok(RunsFormat::Csv),
+        _ if matches!(text, "yaml" | "json") || text.starts_with("jsonpath=") => {
+            text.parse().map(RunsFormat::Items)
+        }
+        _ => Err("use wide, csv, yaml, json or jsonpath=TEMPLATE".to_owned()),
+    }
+}
+
 /// Runs `runs`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    if matches!(args.output, Some(OutputFormat::Name | OutputFormat::Wide)) {
-        return Err(CliError::usage("runs have no such output format")
-            .hint("use yaml, json or jsonpath=TEMPLATE"));
+    if args.filter.has_empty_range() {
+        return Err(CliError::usage("--since must be before --until"));
     }
     let cluster = args.connect.or(outer).cluster_for_reading().await?;
     let mut listing = RunListing::default();
@@ -45,19 +68,34 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         listing.append(Box::pin(read::named(&cluster, name)).await?);
     }
     if args.names.is_empty() {
-        listing = Box::pin(read::namespace(&cluster)).await?;
+        // Neither a filter nor a program can use a summary.
+        let is_table = matches!(args.output, None | Some(RunsFormat::Wide));
+        let large_arrays = if is_table && args.filter.is_empty() {
+            LargeArrays::Summarised
+        } else {
+            LargeArrays::Listed
+        };
+        listing = Box::pin(read::namespace(&cluster, large_arrays)).await?;
     }
+    listing.filter = args.filter;
+    Box::pin(listing.read_items(&cluster)).await?;
+
+    let flags = TableFlags {
+        is_wide: matches!(args.output, Some(RunsFormat::Wide)),
+        no_headers: args.no_headers,
+    };
     match &args.output {
-        Some(form) => print::items(&listing, form),
-        None if args.no_headers => print::table(&listing, &[]),
-        None => print::table(&listing, &print::HEADINGS),
+        None | Some(RunsFormat::Wide) => print::table(&listing, flags),
+        Some(RunsFormat::Csv) => print::csv(&listing, flags),
+        Some(RunsFormat::Items(form)) => print::items(&listing, form),
     }
 }
 
 /// Prints the runs of one object.
 pub(super) async fn print_table(cluster: &ClusterConnection, work: &WorkRef) -> CliResult {
-    let listing = Box::pin(read::named(cluster, &work.to_string())).await?;
-    print::table(&listing, &print::HEADINGS)
+    let mut listing = Box::pin(read::named(cluster, &work.to_string())).await?;
+    Box::pin(listing.read_items(cluster)).await?;
+    print::table(&listing, TableFlags::default())
 }
 
 /// Prints the last run of each of these indexes of a Job.
@@ -70,6 +108,7 @@ pub(super) async fn print_last_runs(
         indexes: Some(indexes),
         is_last_only: true,
     };
-    let listing = Box::pin(read::object(cluster, &job.to_string(), scope)).await?;
-    print::table(&listing, &print::HEADINGS)
+    let mut listing = Box::pin(read::object(cluster, &job.to_string(), scope)).await?;
+    Box::pin(listing.read_items(cluster)).await?;
+    print::table(&listing, TableFlags::default())
 }

@@ -24,9 +24,9 @@ use crate::output::{self, Grid};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// What to show usage for
-    #[arg(value_name = "agents|tasks|gpus|pools|frameworks|clients|namespaces")]
+    #[arg(value_name = "agents|tasks|users|gpus|pools|frameworks|clients|namespaces")]
     of: TopKind,
-    /// Show tasks or frameworks in all namespaces
+    /// Show tasks, users or frameworks in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// Sort order. Clients and namespaces are listed largest first, unless this is given
@@ -47,6 +47,9 @@ enum TopKind {
     /// Running tasks.
     #[value(alias = "task", alias = "tk", alias = "pods", alias = "pod")]
     Tasks,
+    /// Users: the bill. It needs --since.
+    #[value(alias = "user")]
+    Users,
     /// GPUs: model, memory, health, and which are free.
     #[value(alias = "gpu")]
     Gpus,
@@ -79,14 +82,17 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const FREE_GPUS: &str = "FREE GPUS";
 
 /// Runs `top`.
-pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.clone().or(outer).cluster().await?;
+pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
+    args.connect = args.connect.or(outer);
+    let cluster = args.connect.clone().cluster().await?;
     if args.history.is_requested() {
         return history::print(&args, &cluster).await;
     }
     match args.of {
         TopKind::Agents => print_usage(&args, &cluster, true).await,
         TopKind::Tasks => print_usage(&args, &cluster, false).await,
+        TopKind::Users => Err(CliError::usage("the bill of users needs a range of time")
+            .hint("add its start, such as --since 30d or --since 2026-12-01")),
         TopKind::Gpus => gpus::print(&cluster).await,
         TopKind::Clients => server_load::print_clients(&cluster, args.sort_by).await,
         TopKind::Namespaces => server_load::print_namespaces(&cluster, args.sort_by).await,

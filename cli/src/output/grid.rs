@@ -54,10 +54,12 @@ impl Grid {
 
     fn align(&self, row: &[String]) -> String {
         let mut line = String::new();
+        // The last column may have one very long cell, so no cell is padded until another follows.
+        let mut pad = 0;
         for (cell, width) in row.iter().zip(&self.widths) {
-            line.push_str(cell);
-            let pad = width.saturating_sub(cell.chars().count()) + GAP;
             line.extend(std::iter::repeat_n(' ', pad));
+            line.push_str(cell);
+            pad = width.saturating_sub(cell.chars().count()) + GAP;
         }
         line.trim_end().to_owned()
     }

@@ -14,6 +14,7 @@ use usage_history::{UsageHistory, UsageSample};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 const TEAM_TASKS: &str = "namespaces/team/usage/tasks";
+const TEAM_USERS: &str = "namespaces/team/usage/users";
 
 #[test]
 fn usage_is_recorded_by_every_replica() {
@@ -25,6 +26,7 @@ fn usage_is_recorded_by_every_replica() {
         for client in cluster.clients().await? {
             let short = wait_for(&client, TEAM_TASKS, |sum| sum.active_seconds > 0.0).await?;
             assert!((short.totals.cpu_allocated - 2.0 * short.active_seconds).abs() < 0.1);
+            wait_for(&client, TEAM_USERS, |sum| sum.measured_seconds > 0.0).await?;
             for route in ["usage/agents?name=a1", "usage/pools?name=steady"] {
                 wait_for(&client, route, |sum| sum.measured_seconds > 0.0).await?;
             }
@@ -117,6 +119,16 @@ async fn check_cli(cluster: &TestCluster) -> TestResult<()> {
         .map(|row| row.split(',').next().unwrap())
         .collect();
     assert_eq!(pools, ["pool", "brief", "steady"]);
+    let bill = top("users --since 30d -o csv").await?.ok()?;
+    let users = bill
+        .lines()
+        .map(|row| Vec::from_iter(row.split(',').take(2)));
+    let expected = [
+        ["namespace", "user"],
+        ["default", "admin"],
+        ["team", "admin"],
+    ];
+    assert_eq!(Vec::from_iter(users), expected);
     let chart = top("tasks web --since 2h").await?.ok()?;
     assert!(chart.contains("1000m ┤") && chart.contains('┄'), "{chart}");
     let table = top("tasks -A --since 5m").await?.ok()?;
@@ -144,6 +156,7 @@ async fn check_recreated_namespace(client: &Client) -> TestResult<()> {
     .await?;
     create_namespace(client).await?;
     assert_eq!(history(client, TEAM_TASKS).await?.series, []);
+    assert_eq!(history(client, TEAM_USERS).await?.series, []);
     let all = history(client, "usage/tasks").await?.series;
     assert!(all.iter().any(|one| one.name == "short"), "{all:?}");
     Ok(())

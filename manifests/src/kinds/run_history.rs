@@ -43,6 +43,9 @@ pub struct RunHistorySpec {
     /// For the head of an array: what its controller must remember besides the Job's status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ArrayProgress>,
+    /// For the head of an array with items: the name of their Upload, which stays for as long as the head does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub items: Option<String>,
 }
 
 /// The head is written several times a second while an array runs, so it must stay small.

@@ -24,6 +24,7 @@ mod program;
 pub mod recover;
 pub mod reuse;
 mod run_markers;
+mod run_meter;
 pub mod script;
 mod spawn;
 mod steps;
@@ -31,4 +32,4 @@ pub mod stop_all;
 pub mod supervise;
 pub mod usage;
 
-pub use self::process_set::sync_result_volumes;
+pub use self::process_set::sync_result_files;

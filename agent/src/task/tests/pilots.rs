@@ -99,9 +99,11 @@ impl ManagerFixture {
     fn read(&mut self, first_row: u32, ended: &[(i32, i32)], running: Option<i32>, closed: u32) {
         let exit = |(index, code): &(i32, i32)| IndexExit {
             id: run_of(*index),
-            exit: exited(*code),
+            exit: RunExit {
+                cpu_us: Some(3_000),
+                ..exited(*code)
+            },
             killed: None,
-            cpu_us: Some(3_000),
         };
         let update = JournalUpdate {
             ended: ended.iter().map(exit).collect(),
@@ -285,7 +287,6 @@ fn an_index_that_a_shutdown_has_signalled_before_its_supervisor_has_not_failed()
         id: run_of(0),
         exit: RunExit { cause, ..exited(0) },
         killed: None,
-        cpu_us: None,
     };
     let update = JournalUpdate {
         ended: vec![signalled],

@@ -31,7 +31,10 @@ use crate::task_fields::{TaskFields, decode_spec};
 pub(super) const TASK: ResourceStrategy = ResourceStrategy {
     prepare,
     prepare_subresource: prepare_status,
-    on_create: queue_time::assign,
+    on_create: |staged, context, object| {
+        queue_time::assign(staged, context, object);
+        CREATED_BY.set(object.json_mut(), &context.requester().name);
+    },
     on_store: |staged, key, task, _| {
         status_updates::trim_acknowledged(staged, key, task);
         eviction_migration::update(staged, task, decode_spec);
@@ -54,6 +57,9 @@ pub(super) const TASK_GROUP: ResourceStrategy = ResourceStrategy {
     },
     ..ResourceStrategy::new((GROUP, "taskgroups"))
 };
+
+/// The bill and `stoa runs` go by it, so no write changes it.
+const CREATED_BY: Field<String> = field!(Task, status?.created_by?);
 
 const SET_BY_BINDING: &str = "may not be set directly; the scheduler sets it when it binds the task, or a \
     framework by accepting an offer";
@@ -121,6 +127,7 @@ fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result
     let object = object.json_mut();
     let old = change.old.unwrap_or_default();
     queue_time::restore(object, old);
+    CREATED_BY.copy(old, object);
     earlier_runs::record(object, old, change.now);
     if !change.user.is_system() && !change.user.is_in(MASTERS) {
         change

@@ -1,12 +1,11 @@
-//! `GET /apis/stoa.dev/v1/usage/{tasks|agents|pools}`, and `…/namespaces/NS/usage/tasks`: this
-//! replica's usage history. It needs the permission to get `usage`.
+//! `GET /apis/stoa.dev/v1/usage/{tasks|users|agents|pools}`, and `…/namespaces/NS/usage/{tasks|users}`:
+//! this replica's usage history. It needs the permission to get `usage`.
 
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
-use manifests::duration::Span;
+use manifests::duration::parse_time;
 use manifests::kinds::GROUP;
 use objects::params::Params;
 use objects::status::{GroupResource, StatusError};
@@ -64,14 +63,15 @@ async fn scope(context: &ApiContext, info: &RequestInfo) -> Result<UsageScope, S
     let name = info.params.other("name").filter(|name| !name.is_empty());
     let kind = match (path.name.as_deref(), &path.namespace, &path.subresource) {
         (Some("tasks"), _, None) => UsageKind::Task,
+        (Some("users"), _, None) => UsageKind::User,
         (Some("agents"), None, None) => UsageKind::Agent,
         (Some("pools"), None, None) => UsageKind::Pool,
         _ => return Err(StatusError::no_such_resource()),
     };
     let Some(namespace) = &path.namespace else {
-        if kind == UsageKind::Task && name.is_some() {
+        if matches!(kind, UsageKind::Task | UsageKind::User) && name.is_some() {
             return Err(StatusError::bad_request(
-                "name: a task's name needs its namespace",
+                "name: the name of a task or user needs a namespace",
             ));
         }
         return Ok(UsageScope::new(kind, None, name));
@@ -101,11 +101,9 @@ fn query(scope: UsageScope, params: &Params, now_s: i64) -> Result<UsageQuery, S
     };
     let time = |key: &str, default| {
         let text = params.other(key).unwrap_or(default);
-        parse_time(text, now_s).ok_or_else(|| {
-            StatusError::bad_request(format!(
-                "{key}: {text:?} is not a time; write 2h (ago), 2026-12-01 (UTC) or 2026-12-01T08:00:00+01:00"
-            ))
-        })
+        parse_time(text, now_s)
+            .map(Timestamp::as_second)
+            .map_err(|error| StatusError::bad_request(format!("{key}: {error}")))
     };
     let since_s = time("since", "1h")?;
     let until_s = time("until", "0s")?;
@@ -142,21 +140,6 @@ fn parse_token(token: &str) -> Option<(i64, String)> {
             .as_second(),
         key.to_owned(),
     ))
-}
-
-/// Returns the Unix time of a duration ago, a date in UTC, or an RFC 3339 timestamp.
-fn parse_time(text: &str, now_s: i64) -> Option<i64> {
-    // `08:00:00` could also be a time of day.
-    let time = if !text.contains(':')
-        && let Ok(ago) = text.parse::<Span>()
-    {
-        Timestamp::from_second(now_s.checked_sub_unsigned(ago.ms() / 1_000)?).ok()?
-    } else if let Ok(date) = jiff::civil::Date::strptime("%Y-%m-%d", text) {
-        date.to_zoned(TimeZone::UTC).ok()?.timestamp()
-    } else {
-        text.parse().ok()?
-    };
-    Some(time.as_second())
 }
 
 #[cfg(test)]

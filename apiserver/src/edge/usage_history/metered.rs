@@ -9,7 +9,9 @@ use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList, Resources};
 use objects::{keys, object};
 use serde::Deserialize;
 use store::{KvItem, StoreView};
-use usage_history::{ChargedRun, UsageKind, UsageMeter, UsageQuantities, UsageSubject};
+use usage_history::{
+    ChargedRun, UsageKind, UsageMeter, UsageQuantities, UsageReading, UsageSubject,
+};
 
 /// The fields of a Namespace, Agent, Framework or Task that the meter needs.
 #[derive(Debug, Default, Deserialize)]
@@ -28,15 +30,34 @@ struct MeteredSpec {
     agent: Option<String>,
     pool: Option<String>,
     resources: ResourceList,
+    /// A spec's submitter, or the account of a run's process.
+    #[serde(alias = "account")]
+    submitter: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct MeteredStatus {
     state: TaskState,
     attempt: u32,
     process: Option<MeteredSpec>,
     capacity: ResourceList,
+    created_by: Option<String>,
+    cpu_milliseconds: Option<u64>,
+    peak_memory_bytes: Option<u64>,
+}
+
+impl MeteredStatus {
+    /// Returns what a task's run has used, once it has ended.
+    fn total(&self) -> Option<UsageReading> {
+        if !self.state.is_terminal() {
+            return None;
+        }
+        Some(UsageReading {
+            cpu_us: self.cpu_milliseconds?.saturating_mul(1_000),
+            memory_bytes: self.peak_memory_bytes.unwrap_or(0),
+        })
+    }
 }
 
 /// A meter, and the uid of each namespace as of the last change that it has seen.
@@ -81,9 +102,15 @@ impl ClusterMeter {
                 self.meter.set_agent(at_ms, key.name, cores);
             }
             (GROUP, "tasks", Some(namespace)) => {
-                let run = parsed().and_then(|task| self.run((namespace, key.name), task, view));
-                self.meter
-                    .set_task(at_ms, (namespace.to_owned(), key.name.to_owned()), run);
+                let names = (namespace.to_owned(), key.name.to_owned());
+                let task = parsed();
+                if let Some(MeteredObject { status, .. }) = &task
+                    && let Some(total) = status.total()
+                {
+                    self.meter.read_last(at_ms, &names, status.attempt, total);
+                }
+                let run = task.and_then(|task| self.run((namespace, key.name), task, view));
+                self.meter.set_task(at_ms, names, run);
             }
             _ => {}
         }
@@ -111,18 +138,21 @@ impl ClusterMeter {
             ))?;
             parse(&framework)?.spec.pool
         });
-        let started = status.process.map(|process| process.resources);
-        let charged = exact(
-            &started
-                .filter(|list| !list.is_empty())
-                .unwrap_or(spec.resources),
-        );
+        let process = status.process.unwrap_or_default();
+        let charged = if process.resources.is_empty() {
+            exact(&spec.resources)
+        } else {
+            exact(&process.resources)
+        };
+        // The same user as in the run's `RunSource`.
+        let user = process.submitter.or(spec.submitter).or(status.created_by);
         let namespace_uid = self.namespaces.get(namespace).map_or("", String::as_str);
         Some(ChargedRun {
             task: UsageSubject::task((namespace, namespace_uid), name, &uid),
             attempt: status.attempt,
             agent: UsageSubject::named(UsageKind::Agent, &agent),
             pool: UsageSubject::named(UsageKind::Pool, &pool.unwrap_or_default()),
+            user: UsageSubject::user((namespace, namespace_uid), &user.unwrap_or_default()),
             allocated: UsageQuantities {
                 cpu_allocated: amount(&charged, CPUS),
                 memory_allocated: amount(&charged, MEM),

@@ -18,7 +18,7 @@ use crate::head::UsageHead;
 use crate::pack::VALUE_BYTES;
 use crate::query::{self, QuerySteps, UsageHistory, UsageQuery};
 use crate::sample::UsageInterval;
-use crate::subject::{UsageKind, UsageScope};
+use crate::subject::{USERS_RECORDED, UsageKind, UsageScope};
 
 /// The size limit divided by the bytes of keys and values that are kept. sled's files are compacted
 /// at half the limit. The other half is for the commit that crosses it, and for the copy, which is up
@@ -239,7 +239,8 @@ impl UsageRecorder {
     /// rows add up.
     pub(super) fn query(&self, query: &UsageQuery) -> HistoryResult<UsageHistory> {
         let steps = QuerySteps::new(query, &self.options.tiers, self.catalog.last_s);
-        let replica = UsageScope::new(UsageKind::Replica, None, None);
+        let name = (query.scope.kind == UsageKind::User).then_some(USERS_RECORDED);
+        let replica = UsageScope::new(UsageKind::Replica, None, name);
         let recorded = self.blocks(&replica, &steps, "").next().transpose()?;
         let recorded = steps.sums(&recorded.unwrap_or_default().1);
         let mut response = steps.response(&recorded, &self.catalog);

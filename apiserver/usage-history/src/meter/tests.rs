@@ -12,6 +12,7 @@ fn run(name: &str, attempt: u32, cores: f64) -> Option<ChargedRun> {
         attempt,
         agent: UsageSubject::named(UsageKind::Agent, "a1"),
         pool: UsageSubject::named(UsageKind::Pool, "p"),
+        user: UsageSubject::user(("ns", "n1"), "ann"),
         allocated: UsageQuantities {
             cpu_allocated: cores,
             ..UsageQuantities::default()
@@ -57,6 +58,29 @@ fn a_task_shorter_than_an_interval_is_charged_to_its_pool_and_agent() {
         assert_eq!(close(&mut meter, 10, kind).totals.cpu_allocated, 0.5);
         assert_eq!(close(&mut meter, 20, kind).totals.cpu_allocated, 0.0);
         assert!(meter.ended.is_empty());
+    }
+}
+
+#[test]
+fn the_end_of_a_run_completes_its_use_for_its_user_and_its_pool() {
+    let total = UsageReading {
+        cpu_us: 3_000_000,
+        memory_bytes: 500,
+    };
+    for kind in [UsageKind::Pool, UsageKind::User] {
+        for (has_reading, memory_used) in [(false, 2_000.0), (true, 400.0)] {
+            let mut meter = meter();
+            meter.set_task(1_000, key("t"), run("t", 0, 1.0));
+            if has_reading {
+                read(&mut meter, 3, ("a1", 0), 1);
+            }
+            meter.read_last(4_000, &key("t"), 1, UsageReading::default());
+            meter.read_last(5_000, &key("t"), 0, total);
+            meter.set_task(5_000, key("t"), None);
+            let sample = close(&mut meter, 10, kind);
+            let used = [sample.totals.cpu_used, sample.totals.memory_used];
+            assert_eq!((used, sample.measured_seconds), ([3.0, memory_used], 4.0));
+        }
     }
 }
 

@@ -117,6 +117,11 @@ pub(super) fn remainder(job: &Job, left: i32, tasks: &[Task], now: Timestamp) ->
     Some(row)
 }
 
+pub(super) fn is_complete(job: &Job) -> bool {
+    let mut conditions = job_conditions(job.status.as_ref()).into_iter();
+    conditions.any(|condition| condition.status == "True" && condition.kind == "Complete")
+}
+
 /// Returns why an array waits. The pending Pods of another Job have rows of their own.
 fn waiting_cause(job: &Job, pilots: &[Task]) -> Option<String> {
     if !is_array(job) {

@@ -1,13 +1,23 @@
 //! `RunListing`: all that `stoa runs` prints. The rows of a history are computed while they are printed.
 
+use std::collections::BTreeMap;
+
+use super::filter::RunFilter;
 use super::rows::RunRow;
 use super::stored_rows::StoredRows;
+use crate::cluster::ClusterConnection;
+use crate::command::upload::{self, ItemList};
+use crate::exit::{CliExitCode, CliResult};
+use crate::output;
 
 /// Rows in the order in which their work was submitted.
 #[derive(Debug, Default)]
 pub(super) struct RunListing {
     /// Each with the time of its submission, in Unix microseconds.
     parts: Vec<(i64, ListingPart)>,
+    pub(super) filter: RunFilter,
+    /// By the name of their Upload, which the steps of a pipeline share.
+    items: BTreeMap<String, ItemList>,
 }
 
 #[derive(Debug)]
@@ -36,16 +46,56 @@ impl RunListing {
         self.parts.extend(other.parts);
     }
 
+    /// Reads the items of the arrays that have a row to print.
+    pub(super) async fn read_items(&mut self, cluster: &ClusterConnection) -> CliResult {
+        for (_, part) in &self.parts {
+            if let ListingPart::Stored(stored) = part
+                && let Some(name) = &stored.runs.items
+                && !self.items.contains_key(name)
+                && has_match(stored, &self.filter)
+            {
+                let items = match upload::read_items(cluster, name).await {
+                    Err(error) if error.code() == CliExitCode::NotFound => {
+                        let job = &stored.job;
+                        output::warn(&[format!("the items of job/{job} have been deleted")]);
+                        ItemList::default()
+                    }
+                    items => items?,
+                };
+                self.items.insert(name.clone(), items);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_items(&self) -> bool {
+        !self.items.is_empty()
+    }
+
     pub(super) fn rows(&self) -> impl Iterator<Item = RunRow> {
-        self.parts.iter().flat_map(|(_, part)| part.rows())
+        let rows = self.parts.iter().flat_map(|(_, part)| self.rows_of(part));
+        rows.filter(|row| self.filter.matches(row))
+    }
+
+    fn rows_of<'a>(&'a self, part: &'a ListingPart) -> Box<dyn Iterator<Item = RunRow> + 'a> {
+        match part {
+            ListingPart::Rows(rows) => Box::new(rows.iter().cloned()),
+            ListingPart::Stored(stored) => {
+                let items = stored
+                    .runs
+                    .items
+                    .as_ref()
+                    .and_then(|name| self.items.get(name));
+                Box::new(stored.rows().map(move |mut row| {
+                    let item = items.zip(row.index).and_then(|(all, index)| all.get(index));
+                    row.item = item.map(str::to_owned);
+                    row
+                }))
+            }
+        }
     }
 }
 
-impl ListingPart {
-    fn rows(&self) -> Box<dyn Iterator<Item = RunRow> + '_> {
-        match self {
-            Self::Rows(rows) => Box::new(rows.iter().cloned()),
-            Self::Stored(stored) => Box::new(stored.rows()),
-        }
-    }
+fn has_match(stored: &StoredRows, filter: &RunFilter) -> bool {
+    stored.rows().any(|row| filter.matches(&row))
 }

@@ -1,40 +1,41 @@
 //! Prints the rows of `stoa runs` in batches, so that a million need little memory.
 
-use manifests::duration::Span;
 use serde_json::json;
 
+use super::columns::{CSV_HEADINGS, TableColumns, csv_cells};
 use super::listing::RunListing;
 use super::rows::RunRow;
-use crate::command::top::format_size;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, Grid, OutputFormat};
-
-/// Only rows without a host and a CPU time have spaces in their reason, so `awk` can count the columns.
-pub(super) const HEADINGS: [&str; 10] = [
-    "NAME",
-    "RUN",
-    "WAITED",
-    "TIME",
-    "PEAK MEMORY",
-    "STATE",
-    "EXIT",
-    "REASON",
-    "HOST",
-    "CPU TIME",
-];
 
 const BATCH_ROWS: usize = 1_000;
 
 /// The indexes that share a row can have a name of many kilobytes, to which no other row is padded.
 const ALIGNED_NAME_BYTES_MAX: usize = 253;
 
-pub(super) fn table(listing: &RunListing, headings: &[&str]) -> CliResult {
+/// The flags that change a table.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TableFlags {
+    pub(super) is_wide: bool,
+    pub(super) no_headers: bool,
+}
+
+pub(super) fn table(listing: &RunListing, flags: TableFlags) -> CliResult {
     if listing.rows().next().is_none() {
         output::note("No runs found.");
         return Ok(());
     }
     let is_aligned = |row: &RunRow| row.name.len() <= ALIGNED_NAME_BYTES_MAX;
-    let mut grid = Grid::new(headings);
+    let columns = TableColumns {
+        is_wide: flags.is_wide,
+        has_items: listing.has_items(),
+    };
+    let cells = |row| columns.cells(row);
+    let mut grid = if flags.no_headers {
+        Grid::default()
+    } else {
+        Grid::new(&columns.headings())
+    };
     for row in listing.rows().filter(is_aligned) {
         grid.widen(&cells(row));
     }
@@ -43,7 +44,7 @@ pub(super) fn table(listing: &RunListing, headings: &[&str]) -> CliResult {
         let mut lines = grid.drain();
         for row in batch {
             if is_aligned(&row) {
-                grid.add_row(cells(row).into());
+                grid.add_row(cells(row));
             } else {
                 lines.append(&mut grid.drain());
                 lines.push(cells(row).join("   "));
@@ -55,25 +56,11 @@ pub(super) fn table(listing: &RunListing, headings: &[&str]) -> CliResult {
     Ok(())
 }
 
-fn cells(row: RunRow) -> [String; 10] {
-    let duration = |seconds| Span::from_secs(seconds).to_string();
-    let cells = [
-        Some(row.name),
-        row.run.map(|run| run.to_string()),
-        row.waited_seconds.map(duration),
-        row.run_seconds.map(duration),
-        row.peak_memory_bytes
-            .map(|bytes| format_size(bytes.unsigned_abs())),
-        Some(row.state.to_string()),
-        row.exit_code.map(|code| code.to_string()),
-        row.reason,
-        row.host,
-        row.cpu_milliseconds.map(|ms| match ms {
-            ..1_000 => Span::from_ms(ms).to_string(),
-            _ => duration(ms / 1_000),
-        }),
-    ];
-    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+pub(super) fn csv(listing: &RunListing, flags: TableFlags) -> CliResult {
+    if !flags.no_headers {
+        output::csv::print([CSV_HEADINGS])?;
+    }
+    batches(listing).try_for_each(|batch| output::csv::print(batch.into_iter().map(csv_cells)))
 }
 
 /// Prints `{"items": [...]}` in a machine-readable format.

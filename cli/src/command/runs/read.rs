@@ -10,7 +10,7 @@ use manifests::kinds::run_history::RunHistory;
 use manifests::workload::{IndexSet, JOB_NAME_LABEL, is_array, required_completions};
 
 use super::listing::RunListing;
-use super::stored_rows::StoredRows;
+use super::stored_rows::{LaterRuns, StoredRows};
 use super::{job_rows, rows};
 use crate::cluster::{ClusterConnection, decode};
 use crate::command::history::{self, RowFilter, RunSet, displaced};
@@ -20,6 +20,13 @@ use crate::{ambient, output};
 
 /// In the list of a namespace, an array with more indexes is summarised, so that it does not bury the rest.
 const LISTED_INDEXES_MAX: i32 = 100;
+
+/// How the list of a namespace shows an array with more than [`LISTED_INDEXES_MAX`] indexes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LargeArrays {
+    Summarised,
+    Listed,
+}
 
 /// Which runs of a Job to list.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,7 +95,10 @@ pub(super) async fn object(
 }
 
 /// Lists the runs of the whole namespace.
-pub(super) async fn namespace(cluster: &ClusterConnection) -> CliResult<RunListing> {
+pub(super) async fn namespace(
+    cluster: &ClusterConnection,
+    large_arrays: LargeArrays,
+) -> CliResult<RunListing> {
     let path = work::collection_path(cluster, WorkKind::Job);
     let mut jobs = Vec::new();
     let listed = why::for_each(cluster.client(), &path, |job: Job| jobs.push(job)).await;
@@ -106,7 +116,7 @@ pub(super) async fn namespace(cluster: &ClusterConnection) -> CliResult<RunListi
         let name = Some(job.name_any());
         let tasks = tasks_by_job.remove(&name).unwrap_or_default();
         let mut head = heads.remove(&head_name(job));
-        if is_large_array(job) {
+        if large_arrays == LargeArrays::Summarised && is_large_array(job) {
             add_summary(&mut listing, job, &tasks);
             note_summary(cluster, &job.name_any());
             continue;
@@ -124,7 +134,14 @@ pub(super) async fn namespace(cluster: &ClusterConnection) -> CliResult<RunListi
 
     let mut tasks = Vec::from_iter(tasks_by_job.into_values().flatten());
     for head in heads.values() {
-        Box::pin(add_displaced(&mut listing, cluster, head, &mut tasks)).await?;
+        Box::pin(add_displaced(
+            &mut listing,
+            cluster,
+            head,
+            &mut tasks,
+            large_arrays,
+        ))
+        .await?;
     }
     add_tasks(&mut listing, tasks);
     Ok(listing.sorted())
@@ -136,6 +153,7 @@ async fn add_displaced(
     cluster: &ClusterConnection,
     head: &RunHistory,
     tasks: &mut Vec<Task>,
+    large_arrays: LargeArrays,
 ) -> CliResult {
     let job = displaced::job_name(head);
     if job.is_none() && head.name_any() != RunHistory::TASKS_HEAD {
@@ -147,11 +165,18 @@ async fn add_displaced(
 
     let first_end_ms = runs.runs().iter().map(|run| run.finished_ms).min();
     let since_us = first_end_ms.unwrap_or(0).saturating_mul(1_000);
-    if runs.is_array() && runs.by_index().count() > LISTED_INDEXES_MAX as usize {
+    if large_arrays == LargeArrays::Summarised
+        && runs.is_array()
+        && runs.by_index().count() > LISTED_INDEXES_MAX as usize
+    {
         listing.add_rows(since_us, job_rows::summary_of_runs(job, &runs));
         note_summary(cluster, job);
     } else {
-        listing.add_stored(since_us, displaced_rows(job, runs));
+        let mut stored = displaced_rows(job, runs);
+        if job.is_empty() {
+            stored.later.names = tasks.iter().map(Task::name_any).collect();
+        }
+        listing.add_stored(since_us, stored);
     }
     Ok(())
 }
@@ -201,6 +226,8 @@ fn add_job(
     last_rows.extend(job_rows::remainder(job, left, &tasks, now));
 
     tasks.retain(|task| !runs.has_source(task));
+    // The failed Pods of a Job that has succeeded leave nothing to fix.
+    let is_complete = !is_array(job) && job_rows::is_complete(job);
     let submitted = job.creation_timestamp().map(|at| at.0);
     let of_tasks = rows::of_tasks(tasks, submitted, &runs, now);
     let stored = StoredRows {
@@ -208,10 +235,17 @@ fn add_job(
         submitted_ms: submitted.map(|at| at.as_millisecond()),
         runs,
         is_last_only: scope.is_last_only,
+        later: LaterRuns {
+            indexes: with_task,
+            is_complete,
+            ..LaterRuns::default()
+        },
     };
     let mut last_us = submitted_us(job);
     listing.add_stored(last_us, stored);
-    for (since_us, rows) in of_tasks {
+    for (since_us, mut rows) in of_tasks {
+        rows.iter_mut()
+            .for_each(|row| row.is_superseded |= is_complete);
         last_us = last_us.max(since_us);
         listing.add_rows(since_us, rows);
     }

@@ -19,7 +19,7 @@ const SPARKLINE_POINTS: &str = "20";
 #[derive(Debug, clap::Args)]
 #[group(id = "history")]
 pub(super) struct Args {
-    /// With --since: draw the charts of this task, agent or pool, even if it was deleted
+    /// With --since: draw the charts of this task, user, agent or pool, even if it was deleted
     #[arg(requires = "since", conflicts_with = "all_namespaces")]
     name: Option<String>,
     /// Show the history from this time: 2h (ago), 2026-12-01 (UTC) or 2026-12-01T08:00:00+01:00
@@ -79,7 +79,7 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
         (Some(HistoryFormat::Json), _) => {
             output::raw_line(&serde_json::to_string_pretty(&history).map_err(decode_error)?)
         }
-        (Some(HistoryFormat::Csv), _) => output::raw(report::csv(args.of, &history).as_bytes()),
+        (Some(HistoryFormat::Csv), _) => output::csv::print(report::records(args.of, &history)),
         (None, Some(_)) => {
             let charts = history
                 .series
@@ -87,27 +87,48 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
                 .map(|one| chart::charts(&history, one));
             output::line(&charts.collect::<Vec<_>>().join("\n\n"))
         }
+        (None, None) if args.of == TopKind::Users => output::line(&report::user_table(&history)),
         (None, None) => output::line(&table(args, &history)),
     }
 }
 
-/// Returns all pages as one.
 async fn fetch(args: &super::Args, cluster: &ClusterConnection) -> CliResult<UsageHistory> {
+    let namespace = path_segment(&cluster.namespace);
     let route = match args.of {
         TopKind::Agents => "usage/agents".to_owned(),
         TopKind::Pools => "usage/pools".to_owned(),
         TopKind::Tasks if args.all_namespaces => "usage/tasks".to_owned(),
-        TopKind::Tasks => format!(
-            "namespaces/{}/usage/tasks",
-            path_segment(&cluster.namespace)
-        ),
+        TopKind::Tasks => format!("namespaces/{namespace}/usage/tasks"),
+        TopKind::Users if args.all_namespaces || reads_all_users(args, cluster).await => {
+            "usage/users".to_owned()
+        }
+        TopKind::Users => format!("namespaces/{namespace}/usage/users"),
         TopKind::Gpus | TopKind::Frameworks | TopKind::Clients | TopKind::Namespaces => {
             let kind = format!("{:?}", args.of).to_lowercase();
             let error = CliError::usage(format!("{kind} have no usage history"));
-            return Err(error.hint("use --since with tasks, agents or pools"));
+            return Err(error.hint("use --since with tasks, users, agents or pools"));
         }
     };
-    let flags = &args.history;
+    fetch_pages(&args.history, cluster, &route).await
+}
+
+/// A bill of only the default namespace would look whole. So without `-n` it has all namespaces, unless
+/// the user may not read them, as a tenant may not.
+async fn reads_all_users(args: &super::Args, cluster: &ClusterConnection) -> bool {
+    if args.connect.namespace.is_some() || args.history.name.is_some() {
+        return false;
+    }
+    let request = CliRequest::get("/apis/stoa.dev/v1/usage/users?since=1m&limit=1");
+    let response = cluster.send(request).await;
+    !response.is_err_and(|error| error.code() == Some(403))
+}
+
+/// Returns all pages as one.
+async fn fetch_pages(
+    flags: &Args,
+    cluster: &ClusterConnection,
+    route: &str,
+) -> CliResult<UsageHistory> {
     let points = match (flags.output, &flags.name) {
         (Some(HistoryFormat::Json), _) => None,
         (Some(HistoryFormat::Csv), _) => Some("1"),
@@ -161,7 +182,7 @@ fn averages(
     let over = |total: f64, own_s: f64| {
         (own_s > 0.0).then(|| {
             total
-                / if of == TopKind::Pools {
+                / if matches!(of, TopKind::Pools | TopKind::Users) {
                     recorded_s
                 } else {
                     own_s

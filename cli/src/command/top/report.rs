@@ -1,9 +1,10 @@
-//! The billing report: the totals of each series as CSV (RFC 4180).
+//! The bill: the totals of each series, as records of CSV or as a table of users.
 
 use jiff::Timestamp;
 use usage_history::{UsageHistory, UsageSeries};
 
 use super::TopKind;
+use crate::output::Grid;
 
 const HOUR_S: f64 = 3_600.0;
 const GIB_HOUR: f64 = HOUR_S * 1_073_741_824.0;
@@ -12,10 +13,23 @@ const HEADINGS: &str = "since,until,cpu_allocated_core_hours,cpu_used_core_hours
     memory_allocated_gib_hours,memory_used_gib_hours,gpu_allocated_hours,disk_allocated_gib_hours,\
     coverage,measured,server";
 
-/// Returns the report, with a row for each series.
-pub(super) fn csv(of: TopKind, history: &UsageHistory) -> String {
+/// The names of a user, and the values of [`hours`].
+const USER_HEADINGS: [&str; 8] = [
+    "NAMESPACE",
+    "USER",
+    "CPU HOURS",
+    "USED",
+    "MEMORY GIB HOURS",
+    "USED",
+    "GPU HOURS",
+    "DISK GIB HOURS",
+];
+
+/// Returns the headings, and a record for each series.
+pub(super) fn records(of: TopKind, history: &UsageHistory) -> Vec<Vec<String>> {
     let names = match of {
         TopKind::Tasks => "namespace,task,uid",
+        TopKind::Users => "namespace,user",
         TopKind::Agents => "agent",
         TopKind::Pools
         | TopKind::Gpus
@@ -23,81 +37,66 @@ pub(super) fn csv(of: TopKind, history: &UsageHistory) -> String {
         | TopKind::Clients
         | TopKind::Namespaces => "pool",
     };
-    let rows: String = history.series.iter().map(|one| row(history, one)).collect();
-    format!("{names},{HEADINGS}\r\n{rows}")
+    let headings = names.split(',').chain(HEADINGS.split(','));
+    let mut records = vec![Vec::from_iter(headings.map(str::to_owned))];
+    records.extend(history.series.iter().map(|series| record(history, series)));
+    records
 }
 
-fn row(history: &UsageHistory, series: &UsageSeries) -> String {
+fn record(history: &UsageHistory, series: &UsageSeries) -> Vec<String> {
     let sum = &series.sum;
-    let totals = &series.sum.totals;
     let names = [
         series.namespace.as_ref(),
         Some(&series.name),
         series.uid.as_ref(),
     ];
     let time = |at_s| Timestamp::from_second(at_s).unwrap_or_default().to_string();
-    let numbers = [
+    let measured = (sum.measured_seconds / sum.active_seconds).min(1.0);
+    let numbers = hours(series)
+        .into_iter()
+        .chain([history.coverage, measured]);
+
+    let mut cells = Vec::from_iter(names.into_iter().flatten().cloned());
+    cells.extend([history.since, history.until].map(time));
+    cells.extend(numbers.map(|number| format!("{number:.6}")));
+    cells.push(history.server.clone());
+    cells
+}
+
+/// Returns the bill of users for a terminal.
+pub(super) fn user_table(history: &UsageHistory) -> String {
+    let mut grid = Grid::new(&USER_HEADINGS);
+    for series in &history.series {
+        let user = if series.name.is_empty() {
+            "<unknown>"
+        } else {
+            &series.name
+        };
+        let mut cells = vec![
+            series.namespace.clone().unwrap_or_default(),
+            user.to_owned(),
+        ];
+        cells.extend(hours(series).map(|number| format!("{number:.3}")));
+        grid.add_row(cells);
+    }
+    grid.render()
+}
+
+fn hours(series: &UsageSeries) -> [f64; 6] {
+    let totals = &series.sum.totals;
+    [
         totals.cpu_allocated / HOUR_S,
         totals.cpu_used / HOUR_S,
         totals.memory_allocated / GIB_HOUR,
         totals.memory_used / GIB_HOUR,
         totals.gpu_allocated / HOUR_S,
         totals.disk_allocated / GIB_HOUR,
-        history.coverage,
-        (sum.measured_seconds / sum.active_seconds).min(1.0),
-    ];
-    let cells = names.into_iter().flatten().map(|name| text_cell(name));
-    let cells = cells
-        .chain([history.since, history.until].map(time))
-        .chain(numbers.map(|number| format!("{number:.6}")))
-        .chain([text_cell(&history.server)]);
-    cells.collect::<Vec<_>>().join(",") + "\r\n"
-}
-
-/// Returns a cell that every spreadsheet shows as text.
-///
-/// A formula starts with `=`, `+`, `-` or `@`, also after blanks or in their full-width forms. So
-/// whatever does not start with a letter or digit gets an apostrophe. So does whatever follows a
-/// semicolon, a tab or a line break, which some spreadsheets take for the end of a cell.
-fn text_cell(text: &str) -> String {
-    let mut cell = String::new();
-    let mut is_start = true;
-    for c in text.chars() {
-        if is_start && !c.is_alphanumeric() {
-            cell.push('\'');
-        }
-        cell.push(c);
-        is_start = matches!(c, ';' | '\t' | '\r' | '\n');
-    }
-    if cell.contains([',', '"', '\r', '\n']) {
-        return format!("\"{}\"", cell.replace('"', "\"\""));
-    }
-    cell
+    ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn no_cell_becomes_a_formula() {
-        for (text, expected) in [
-            ("team-a", "team-a"),
-            ("", ""),
-            ("=1+1", "'=1+1"),
-            ("+1", "'+1"),
-            ("-1", "'-1"),
-            ("@SUM(A1)", "'@SUM(A1)"),
-            (" =1", "' =1"),
-            ("\t=1", "'\t'=1"),
-            ("＝1", "'＝1"),
-            ("a;=1", "a;'=1"),
-            ("a\n=1", "\"a\n'=1\""),
-            ("a\",=1", "\"a\"\",=1\""),
-        ] {
-            assert_eq!(text_cell(text), expected);
-        }
-    }
 
     #[test]
     fn totals_are_in_hours() {
@@ -109,17 +108,16 @@ mod tests {
         series.sum.totals.cpu_allocated = 5_400.0;
         series.sum.totals.memory_used = 2.0 * GIB_HOUR;
         let history = UsageHistory {
-            server: "=s1".to_owned(),
+            server: "s1".to_owned(),
             until: 86_400,
             coverage: 0.25,
             series: vec![series],
             ..UsageHistory::default()
         };
         let row = "eng,1970-01-01T00:00:00Z,1970-01-02T00:00:00Z,1.500000,0.000000,0.000000,\
-                   2.000000,0.000000,0.000000,0.250000,0.500000,'=s1";
-        assert_eq!(
-            csv(TopKind::Pools, &history),
-            format!("pool,{HEADINGS}\r\n{row}\r\n")
-        );
+                   2.000000,0.000000,0.000000,0.250000,0.500000,s1";
+        let lines = records(TopKind::Pools, &history).into_iter();
+        let lines = Vec::from_iter(lines.map(|record| record.join(",")));
+        assert_eq!(lines, [format!("pool,{HEADINGS}"), row.to_owned()]);
     }
 }

@@ -29,6 +29,7 @@ fn indexes_that_share_a_pilot_share_no_result_log_or_file() {
             Box::pin(exceed_the_time_limit(&cluster)),
             Box::pin(retry_once(&cluster)),
             Box::pin(fail_to_start(&cluster)),
+            Box::pin(measure_each_run(&cluster)),
         )?;
         cluster.finish();
         Ok(())
@@ -51,6 +52,22 @@ async fn keep_many_results(cluster: &TestCluster) -> TestResult<()> {
     assert_eq!(rows.matches("Finished").count(), 1_199);
     let why = stoa(cluster, "why job/many").await?;
     assert!(why.contains("many_700 on a1: CommandFailed"), "{why}");
+    Ok(())
+}
+
+/// A Task and an index each write far more than their buffer, and delete it again.
+async fn measure_each_run(cluster: &TestCluster) -> TestResult<()> {
+    let script = "f=$STOA_SANDBOX/f; dd if=/dev/zero of=$f bs=1M count=80; rm $f; exit 3";
+    for flags in [&["copy"][..], &["copies", "--array=1"]] {
+        run(cluster, &[flags, &["--cpus=0.5"]].concat(), script).await?;
+        let line = format!("runs {} --failed --user=admin --host=a1 -o json", flags[0]);
+        let runs: serde_json::Value = serde_json::from_str(&stoa(cluster, &line).await?)?;
+        let run = &runs["items"][0];
+        assert_eq!(run["request"]["cpus"], 0.5, "{runs}");
+        assert!(run["cpuMilliseconds"].as_u64() > Some(0), "{runs}");
+        let peak_bytes = run["peakMemoryBytes"].as_u64().unwrap();
+        assert!((1 << 20..50 << 20).contains(&peak_bytes), "{runs}");
+    }
     Ok(())
 }
 

@@ -50,6 +50,9 @@ pub struct TaskStatus {
     /// has the group's time. Only the server sets this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queued_at: Option<MicroTime>,
+    /// Who created the task, or is the author of its workload or group. Only the server sets this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
     /// When the task was bound to its agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound_at: Option<MicroTime>,
@@ -59,10 +62,12 @@ pub struct TaskStatus {
     /// When the last run ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<MicroTime>,
-    /// The most memory that the last run used, including its page cache. The agent reports it at the
-    /// end of a run that had a memory cgroup.
+    /// The most memory that the last run used, without its page cache. The agent reports it at the run's end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak_memory_bytes: Option<i64>,
+    /// The CPU time of the last run's processes. The agent reports it at the run's end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_milliseconds: Option<u64>,
     /// The files of the current or last run that its agent has removed because its disk was full.
     /// It has the latest removal of each kind.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -145,7 +150,7 @@ pub struct TaskStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// The times, the memory and the result of one run.
+/// The times, the host, the request, the usage and the result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RunSummary {
@@ -176,6 +181,18 @@ pub struct RunSummary {
     /// The most memory that it used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak_memory_bytes: Option<i64>,
+    /// The CPU time of its processes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_milliseconds: Option<u64>,
+    /// Its agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<String>,
+    /// The submitter as whose account it executed, if it did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    /// The resources that it was charged for.
+    #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
+    pub resources: ResourceList,
 }
 
 impl TaskStatus {
@@ -209,12 +226,20 @@ impl TaskStatus {
             ..RunSummary::default()
         };
 
-        // A pending task still has the results of its previous run.
+        // A pending task still has the agent, the process and the results of its previous run.
+        if self.state != TaskState::Pending {
+            summary.agent.clone_from(&self.agent);
+            if let Some(process) = &self.process {
+                summary.account.clone_from(&process.account);
+                summary.resources.clone_from(&process.resources);
+            }
+        }
         if self.state.is_terminal() {
             let (reason, _) = self.cause();
             summary.reason = reason.map(str::to_owned);
             summary.exit_code = self.exit_code;
             summary.peak_memory_bytes = self.peak_memory_bytes;
+            summary.cpu_milliseconds = self.cpu_milliseconds;
         }
         summary
     }

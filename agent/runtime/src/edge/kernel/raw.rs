@@ -237,7 +237,7 @@ pub(crate) struct ReapedChild {
     /// The wait status.
     pub(crate) status: libc::c_int,
     pub(crate) cpu_us: u64,
-    /// The peak of the largest of these processes.
+    /// The peak of the largest of these processes. It starts at the parent's, and exec keeps it.
     pub(crate) resident_bytes: u64,
 }
 
@@ -266,15 +266,6 @@ pub(crate) fn reap_child(may_block: bool) -> io::Result<ChildWait> {
         cpu_us: us(usage.ru_utime) + us(usage.ru_stime),
         resident_bytes: usage.ru_maxrss.unsigned_abs() << 10,
     }))
-}
-
-/// Returns the most memory that this process has had resident.
-pub(crate) fn own_peak_resident_bytes() -> u64 {
-    // SAFETY: the structure consists of integers.
-    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-    // SAFETY: the structure outlives the call, which cannot fail with these arguments.
-    unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) };
-    usage.ru_maxrss.unsigned_abs() << 10
 }
 
 fn check_result(result: libc::c_long) -> io::Result<()> {

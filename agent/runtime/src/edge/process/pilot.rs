@@ -31,6 +31,7 @@ use super::container::ContainerTermination;
 use super::exit_status::ProcessExit;
 use super::freezer;
 use super::process_set::{FREEZE_CHECK_MS, ForkedChild, SupervisedScript};
+use super::run_meter::ProcessUsage;
 use super::supervise::{announce_start, kill_descendants, log_run_error};
 use crate::container_spec::{LifecycleHooks, ProcessPlan, ProcessRecord};
 use crate::edge::files::is_disk_full;
@@ -52,6 +53,8 @@ struct SupervisedPilot<'a> {
     output: IndexOutput,
     journal: JournalWriter,
     meter: IndexMeter,
+    /// What the indexes that have ended have used, for the bill.
+    usage: ProcessUsage,
     script: Option<SupervisedScript>,
     /// Set once the pilot can start indexes.
     sandbox: Option<PilotSandbox>,
@@ -141,6 +144,7 @@ impl<'a> SupervisedPilot<'a> {
             output: IndexOutput::new()?,
             journal: JournalWriter::create(dir, spec.log_rotation)?,
             meter: IndexMeter::start(spec),
+            usage: ProcessUsage::default(),
             script: SupervisedScript::open(dir, spec)?,
             sandbox: None,
             record,
@@ -266,6 +270,7 @@ impl<'a> SupervisedPilot<'a> {
         let wake_ms = [
             self.freeze_check_at_ms,
             self.running.as_ref().and_then(IndexRun::wake_ms),
+            self.running.as_ref().map(|run| run.meter.wake_ms()),
             script.and_then(SupervisedScript::wake_ms),
         ];
         let timeout = wake_ms.into_iter().flatten().min().map(|at_ms| {
@@ -357,6 +362,8 @@ impl<'a> SupervisedPilot<'a> {
         let end = RunExit {
             stopped: self.is_interrupted.then_some(StopReason::AgentStopped),
             before_stop: !self.is_stopped && cause != killed(),
+            peak_memory_bytes: self.usage.known_peak_bytes(),
+            cpu_us: Some(self.usage.cpu_us),
             ..RunExit::new(cause, self.record.started_us, clock::now_us())
         };
 

@@ -19,13 +19,13 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
-use rustix::io::{Errno, ioctl_fionbio};
-use rustix::process::{Pid, WaitOptions, wait};
+use rustix::io::ioctl_fionbio;
+use rustix::process::Pid;
 
 use self::directives::DirectedRun;
 use self::hooks::HookProcess;
 pub(super) use self::results::SYNC_FAILED_CODE;
-pub use self::results::sync_result_volumes;
+pub use self::results::sync_result_files;
 pub(super) use self::script::{SupervisedScript, send_time_limit_signal};
 use self::stdio::{ContainerStdio, StdioOverride};
 use super::cgroup::{ForkWatch, OomWatch};
@@ -34,6 +34,7 @@ use super::exit_status::ProcessExit;
 use super::launch::{LaunchStage, LaunchStdio};
 use super::pid_namespace::PidNamespaces;
 use super::pilot::LauncherStage;
+use super::run_meter::{ProcessUsage, RunMeter};
 use super::steps::UserNamespace;
 use super::supervise::{announce_start, log_run_error};
 use super::{freezer, plain, spawn, steps};
@@ -41,6 +42,7 @@ use crate::container_spec::{LifecyclePolicy, RunDirectives};
 use crate::edge::files::output::pump::LogPump;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::raw::{self, ChildWait};
 use crate::edge::kernel::signals::SupervisorSignals;
 use crate::edge::kernel::{clock, procs};
 use crate::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
@@ -89,6 +91,9 @@ pub(super) struct SupervisedRun<'a> {
     /// Whether a container has had an OOM kill that a success of the run would hide.
     pub(super) has_oom_kill: bool,
     pub(super) fork_watch: ForkWatch,
+    pub(super) meter: RunMeter,
+    /// What the children that have been reaped have used.
+    pub(super) reaped: ProcessUsage,
     /// Whether a stop from outside began before the run had its result.
     pub(super) was_stopped: bool,
     /// Set if the run has a batch script.
@@ -186,6 +191,8 @@ impl<'a> SupervisedRun<'a> {
             oom_watch: None,
             has_oom_kill: false,
             fork_watch: ForkWatch::start(&spec.cgroups),
+            meter: RunMeter::new(clock::now_ms()),
+            reaped: ProcessUsage::default(),
             was_stopped: false,
             script: SupervisedScript::open(dir, spec)?,
             policy,
@@ -310,6 +317,7 @@ impl<'a> SupervisedRun<'a> {
             self.stop_at_ms,
             self.freeze_check_at_ms,
             self.oom_watch_at_ms,
+            Some(self.meter.wake_ms()),
             retry_ms,
             self.children_check_ms(now_ms),
             self.directed.resize_at_ms,
@@ -348,6 +356,7 @@ impl<'a> SupervisedRun<'a> {
             self.reap()?;
         }
         self.check_deferred_exits();
+        self.meter.sample_if_due(&self.spec.cgroups);
         let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms());
         // The agent announces a freeze with SIGCHLD.
         if has_sigchld || is_due(self.freeze_check_at_ms) {
@@ -453,15 +462,14 @@ impl<'a> SupervisedRun<'a> {
 
     /// Reaps all exited children.
     fn reap(&mut self) -> io::Result<()> {
-        loop {
-            match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) => self.on_child_exit(pid, status.into()),
-                Err(Errno::INTR) => {}
-                // The supervisor may have no children while a container is waiting to restart.
-                Ok(None) | Err(Errno::CHILD) => return Ok(()),
-                Err(e) => return Err(e.into()),
+        // The supervisor may have no children while a container is waiting to restart.
+        while let ChildWait::Reaped(child) = raw::reap_child(false)? {
+            self.reaped.add(&child);
+            if let Some(pid) = Pid::from_raw(child.pid) {
+                self.on_child_exit(pid, ProcessExit::from(&child));
             }
         }
+        Ok(())
     }
 
     fn on_child_exit(&mut self, pid: Pid, status: ProcessExit) {

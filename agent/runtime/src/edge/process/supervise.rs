@@ -17,15 +17,16 @@ use std::time::Duration;
 use std::{io, thread};
 
 use nix::sys::signal::Signal;
-use rustix::io::Errno;
-use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
+use rustix::process::{getpid, set_child_subreaper, setsid};
 
 use super::container::ContainerTermination;
 use super::process_set::{ForkedChild, SupervisedRun};
+use super::run_meter::ProcessUsage;
 use super::{cgroup, enter, fork_server, kill, pilot, reuse};
 use crate::edge::files::is_disk_full;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
+use crate::edge::kernel::raw::{self, ChildWait};
 use crate::edge::kernel::signals::{self, SupervisorSignals};
 use crate::edge::kernel::{clock, procs, readonly_exe};
 use crate::script::ScriptRequest;
@@ -193,11 +194,16 @@ pub(super) fn announce_start(dir: &RunDir, started: &Started) -> io::Result<()> 
 
 /// Kills all leftover processes and returns the run's exit record.
 fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<RunExit> {
-    kill_descendants(groups);
+    process_set.reaped.add(kill_descendants(groups));
     let memory = cgroup::memory_cgroup(groups);
     let watch = process_set.oom_watch.take();
     let oom = memory.and_then(|memory| cgroup::oom_cause(memory, watch.as_ref()));
-    let peak_memory_bytes = memory.and_then(cgroup::peak_memory_bytes);
+    let usage = process_set.meter.finish(
+        groups,
+        process_set.reaped,
+        memory.and_then(cgroup::peak_memory_bytes),
+        oom == Some(OomScope::Limit),
+    );
     let fork_refusal = process_set.fork_watch.refusal();
     cgroup::destroy(groups);
     // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
@@ -247,7 +253,8 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         stopped,
         before_stop: !process_set.was_stopped && !is_forced,
         host_out_of_memory: oom == Some(OomScope::Host),
-        peak_memory_bytes,
+        peak_memory_bytes: usage.known_peak_bytes(),
+        cpu_us: started_us.map(|_| usage.cpu_us),
         fork_refusal,
         ..RunExit::new(cause, started_us, clock::now_us())
     };
@@ -255,17 +262,22 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     Ok(end)
 }
 
-/// Kills processes until this process has no descendants left.
+/// Kills processes until this process has no descendants left. Returns what they have used.
 ///
 /// This process is a subreaper, so it inherits all orphans. Once it has no children, it therefore
 /// has no descendants in any session or process group.
-pub(super) fn kill_descendants(cgroups: &[PathBuf]) {
+pub(super) fn kill_descendants(cgroups: &[PathBuf]) -> ProcessUsage {
     let me = getpid().as_raw_nonzero().get();
+    let mut usage = ProcessUsage::default();
+    let mut has_killed = false;
     loop {
-        match wait(WaitOptions::NOHANG) {
-            Ok(Some(_)) | Err(Errno::INTR) => continue,
-            Ok(None) => {}
-            Err(_no_child) => return,
+        match raw::reap_child(std::mem::take(&mut has_killed)) {
+            Ok(ChildWait::Reaped(child)) => {
+                usage.add(&child);
+                continue;
+            }
+            Ok(ChildWait::AllRunning) => {}
+            Ok(ChildWait::NoChildren) | Err(_) => return usage,
         }
         let Ok(all) = procs::list() else {
             // `/proc` cannot be scanned right now, so sleep and retry. Waiting for children without
@@ -280,7 +292,7 @@ pub(super) fn kill_descendants(cgroups: &[PathBuf]) {
         let children = all.iter().filter(|process| process.parent == me);
         rest.extend(children.map(|process| process.pid));
         kill::kill_all(&rest);
-        let _one_of_them = wait(WaitOptions::empty());
+        has_killed = true;
     }
 }
 

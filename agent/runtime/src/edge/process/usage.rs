@@ -16,10 +16,7 @@ const TICK_US: u64 = 10_000;
 
 /// Returns the usage of a run's cgroups.
 pub fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
-    let read = |file: &str| {
-        let mut texts = groups.iter().map(|group| read_or_empty(&group.join(file)));
-        texts.find(|text| !text.is_empty()).unwrap_or_default()
-    };
+    let read = |file: &str| read_first(groups, file);
     let mut usage = parse_cgroup_usage(&read);
     let Some(first) = groups.first() else {
         return usage;
@@ -40,6 +37,22 @@ pub fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
         }
     }
     usage
+}
+
+/// Returns only the CPU time of [`cgroup_usage`], which takes far fewer reads.
+pub(super) fn cgroup_cpu_us(groups: &[PathBuf]) -> u64 {
+    parse_cgroup_cpu_us(&|file: &str| read_first(groups, file)).unwrap_or_else(|| {
+        let pids = groups.first().map(|first| cgroup::pids(first));
+        let stats = pids.into_iter().flatten();
+        let stats = stats.map(|pid| read_or_empty(Path::new(&format!("/proc/{pid}/stat"))));
+        stats.map(|stat| parse_process_cpu_us(&stat)).sum()
+    })
+}
+
+/// Reads a file from the one of a run's cgroups that has it.
+fn read_first(groups: &[PathBuf], file: &str) -> String {
+    let mut texts = groups.iter().map(|group| read_or_empty(&group.join(file)));
+    texts.find(|text| !text.is_empty()).unwrap_or_default()
 }
 
 /// The host's processes by parent, for measuring runs that have no cgroups.
@@ -82,8 +95,6 @@ fn process_usage(pid: i32) -> ResourceUsageSample {
 
 /// Parses usage from cgroup v1 or v2 files.
 fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
-    let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
-    let cpu_us = field(&read("cpu.stat"), "usage_usec");
     let io = read("io.stat");
     let sum = |name: &str| -> u64 {
         let words = io.split_whitespace();
@@ -92,25 +103,33 @@ fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     };
     ResourceUsageSample {
         average: None,
-        cpu_us: cpu_us.unwrap_or_else(|| number("cpuacct.usage") / 1_000),
+        cpu_us: parse_cgroup_cpu_us(read).unwrap_or(0),
         memory_bytes: cgroup::working_set(read),
         read_bytes: sum("rbytes="),
         written_bytes: sum("wbytes="),
     }
 }
 
-/// Parses a process's resource usage from its `/proc` files. The result includes the usage of
-/// children that the process has reaped.
-fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
-    let stat = read("stat");
+fn parse_cgroup_cpu_us(read: &impl Fn(&str) -> String) -> Option<u64> {
+    let of_v1 = || Some(read("cpuacct.usage").trim().parse::<u64>().ok()? / 1_000);
+    field(&read("cpu.stat"), "usage_usec").or_else(of_v1)
+}
+
+fn parse_process_cpu_us(stat: &str) -> u64 {
     // Split at the last `)`, because the command name before it may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let times = fields.split_whitespace().skip(11).take(4);
     let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
+    ticks * TICK_US
+}
+
+/// Parses a process's resource usage from its `/proc` files. The result includes the usage of
+/// children that the process has reaped.
+fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let io = read("io");
     ResourceUsageSample {
         average: None,
-        cpu_us: ticks * TICK_US,
+        cpu_us: parse_process_cpu_us(&read("stat")),
         read_bytes: field(&io, "read_bytes:").unwrap_or(0),
         written_bytes: field(&io, "write_bytes:").unwrap_or(0),
         memory_bytes: field(&read("status"), "VmRSS:").unwrap_or(0) << 10,

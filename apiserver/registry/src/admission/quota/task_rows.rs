@@ -21,16 +21,12 @@ pub(crate) fn table(task: &Task) -> RunTable {
         return table;
     };
     for run in &status.earlier_runs {
-        // The status has the agent and the message of the last run only.
-        let source = RunSource {
-            agent: None,
-            ..source(task, run)
-        };
-        push(&mut table, task, run, &source, None);
+        // The status has the message of the last run only.
+        push(&mut table, task, run, &RunSource::of_run(task, run), None);
     }
     let run = status.run_summary();
     let (_, message) = status.cause();
-    push(&mut table, task, &run, &source(task, &run), message);
+    push(&mut table, task, &run, &RunSource::of(task), message);
     table
 }
 
@@ -38,14 +34,6 @@ pub(crate) fn table(task: &Task) -> RunTable {
 pub(super) fn stored_bytes(task: &Task) -> usize {
     let json = serde_json::to_vec(&table(task));
     json.expect("a table is plain data").len()
-}
-
-fn source(task: &Task, run: &RunSummary) -> RunSource {
-    RunSource {
-        attempt: run.attempt,
-        queued_ms: run.queued_at.as_ref().map(|time| time.0.as_millisecond()),
-        ..RunSource::of(task)
-    }
 }
 
 fn push(
@@ -78,7 +66,7 @@ fn push(
         finished_ms: finished_ms.or(started_ms).or(queued_ms).unwrap_or_default(),
         duration_ms: times
             .map(|(started, finished)| u64::try_from(finished - started).unwrap_or(0)),
-        cpu_ms: None,
+        cpu_ms: run.cpu_milliseconds,
         peak_memory_kib: peak_memory_bytes.map(|bytes| bytes.div_ceil(1 << 10)),
     });
 }

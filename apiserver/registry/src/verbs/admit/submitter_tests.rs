@@ -45,6 +45,23 @@ fn only_spec(lab: &AdmissionFixture) -> manifests::kinds::TaskSpec {
 }
 
 #[test]
+fn a_task_keeps_its_creator_in_any_namespace() {
+    let command = task("t", &json!({}));
+    for submitted in [group(&command), process_pod(), command] {
+        let mut fixture = AdmissionFixture::new();
+        fixture.user = User::new("eva", "users");
+        fixture.create_with_members(&submitted).unwrap();
+        let name = fixture.list("Task")[0]["metadata"]["name"].clone();
+
+        fixture.user = User::controllers();
+        let status = json!({"createdBy": "ann"});
+        let forged = json!({"kind": "Task", "metadata": {"name": name}, "status": status});
+        fixture.patch("status", &forged).unwrap();
+        assert_eq!(fixture.list("Task")[0]["status"]["createdBy"], "eva");
+    }
+}
+
+#[test]
 fn only_a_command_of_an_account_gets_it_and_the_hosts_network() {
     let command = task("t", &json!({}));
     for (user, submitted, account) in [

@@ -381,13 +381,12 @@ fn new_task(
         let text = "a Task has this name, and a Pod runs as the Task of its own name; rename the Pod or delete the Task";
         return Err(StatusError::conflict(&pods, name, text));
     }
+    // A transaction may create the Pods of many authors.
+    workload::act_for_owner(staged, context, namespace, &pod.metadata)?;
     let mut spec = match admitted {
         Some(spec) => *spec,
-        // The Pod has changed since its admission. A transaction may create the Pods of many authors.
-        None => {
-            workload::act_for_owner(staged, context, namespace, &pod.metadata)?;
-            pod::new_task_spec(staged, context, pod)
-        }
+        // The Pod has changed since its admission.
+        None => pod::new_task_spec(staged, context, pod),
     };
     spec.killed |= pod.status.as_ref().is_some_and(status::has_ended);
     spec.framework = pod_framework::choose(staged, context, pod, spec.submitter.as_deref())?;
@@ -399,6 +398,7 @@ fn new_task(
         spec,
         status: Some(TaskStatus {
             queued_at: Some(queued_at),
+            created_by: Some(context.requester().name.clone()),
             ..TaskStatus::default()
         }),
     })

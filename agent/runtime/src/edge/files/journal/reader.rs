@@ -62,7 +62,6 @@ impl JournalPosition {
                         id,
                         exit: end.exit,
                         killed: end.killed,
-                        cpu_us: end.cpu_us,
                     }))
                 }
                 JournalRecord::Close(serial) => self.closed_serial = self.closed_serial.max(serial),

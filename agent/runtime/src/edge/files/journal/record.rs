@@ -44,7 +44,6 @@ pub(super) enum JournalRecord {
 pub(super) struct EndRecord {
     pub(super) exit: RunExit,
     pub(super) killed: Option<StopReason>,
-    pub(super) cpu_us: Option<u64>,
     pub(super) output_offset: u64,
 }
 
@@ -151,7 +150,7 @@ impl EndRecord {
             started_us.cast_unsigned(),
             run_time_us.cast_unsigned(),
             optional(self.exit.peak_memory_bytes.map(i64::cast_unsigned)),
-            optional(self.cpu_us),
+            optional(self.exit.cpu_us),
             self.output_offset,
         ])
     }
@@ -175,10 +174,10 @@ impl EndRecord {
             exit: RunExit {
                 before_stop: before_stop != 0,
                 peak_memory_bytes: peak_bytes.checked_sub(1).map(u64::cast_signed),
+                cpu_us: cpu_us.checked_sub(1),
                 ..RunExit::new(cause, Some(started_us.cast_signed()), finished_us)
             },
             killed: None,
-            cpu_us: cpu_us.checked_sub(1),
             output_offset,
         })
     }
@@ -236,10 +235,10 @@ mod tests {
             exit: RunExit {
                 before_stop: killed.is_none(),
                 peak_memory_bytes: Some(4 << 20),
+                cpu_us: Some(2_000),
                 ..RunExit::new(cause, Some(START_US), START_US + 3_000)
             },
             killed,
-            cpu_us: Some(2_000),
             output_offset: 1 << 20,
         })
     }

@@ -33,7 +33,6 @@ fn exit(index: i32) -> IndexExit {
         id: id(index),
         exit: RunExit::new(cause, Some(1), 2),
         killed: None,
-        cpu_us: Some(0),
     }
 }
 

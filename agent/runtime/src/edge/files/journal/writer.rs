@@ -111,7 +111,6 @@ impl JournalWriter {
         let mut end = EndRecord {
             exit: exit.exit.clone(),
             killed: exit.killed,
-            cpu_us: exit.cpu_us,
             output_offset: self.output.length(),
         };
         let lost_bytes = end.exit.lost_output_bytes.map_or(0, NonZeroU64::get);

@@ -28,8 +28,8 @@ pub(in crate::edge::process) struct IndexMeter {
 pub(in crate::edge::process) struct IndexMeasurement {
     pub(in crate::edge::process) oom: Option<OomScope>,
     pub(in crate::edge::process) fork_refusal: Option<ForkRefusal>,
-    /// How far the usage has risen during the run, or 0 if the kernel cannot reset the peak.
-    pub(in crate::edge::process) peak_memory_bytes: u64,
+    /// The most memory that the pilot has used so far, with its page cache.
+    pub(in crate::edge::process) cgroup_peak_bytes: Option<u64>,
     /// Whether the cgroups can take no further index.
     pub(in crate::edge::process) is_spent: bool,
 }
@@ -41,11 +41,7 @@ struct MemoryCounters {
     oom_watch: Option<OomWatch>,
     events: Option<File>,
     usage: Option<File>,
-    /// cgroup v2 can reset it since Linux 6.12, and only for the descriptor that is written to. Before
-    /// that, it holds for the first index alone.
     peak: Option<File>,
-    /// The usage at the last reset: mostly the page cache of earlier indexes.
-    base_bytes: u64,
 }
 
 impl IndexMeter {
@@ -64,9 +60,9 @@ impl IndexMeter {
         }
     }
 
-    /// Measures a run whose processes have exited, and starts to measure the next.
-    pub(in crate::edge::process) fn measure(&mut self) -> IndexMeasurement {
-        let memory = self.memory.as_mut().map(MemoryCounters::measure);
+    /// Measures a run whose processes have exited.
+    pub(in crate::edge::process) fn measure(&self) -> IndexMeasurement {
+        let memory = self.memory.as_ref().map(MemoryCounters::measure);
         let mut measurement = memory.unwrap_or_default();
 
         let mut counters = self.fork_counters.iter();
@@ -80,46 +76,33 @@ impl IndexMeter {
 
 impl MemoryCounters {
     fn open(cgroup: &Path, spec: &RunSpec) -> Self {
-        let open = |names: [&str; 2], is_written: bool| {
-            let mut options = File::options();
-            options.read(true).write(is_written);
+        let open = |names: [&str; 2]| {
             let mut paths = names.iter().map(|name| cgroup.join(name));
-            paths.find_map(|path| options.open(path).ok())
+            paths.find_map(|path| File::open(path).ok())
         };
-        let peak_files = ["memory.peak", "memory.max_usage_in_bytes"];
         Self {
             cgroup: cgroup.to_path_buf(),
             limit_bytes: spec.limits.memory_bytes,
             oom_watch: OomWatch::start(&spec.cgroups),
-            events: open(["memory.events", "memory.oom_control"], false),
-            usage: open(["memory.current", "memory.usage_in_bytes"], false),
-            peak: open(peak_files, true).or_else(|| open(peak_files, false)),
-            base_bytes: 0,
+            events: open(["memory.events", "memory.oom_control"]),
+            usage: open(["memory.current", "memory.usage_in_bytes"]),
+            peak: open(["memory.peak", "memory.max_usage_in_bytes"]),
         }
     }
 
-    fn measure(&mut self) -> IndexMeasurement {
+    fn measure(&self) -> IndexMeasurement {
         let events = self.events.as_ref().map(read_text).unwrap_or_default();
         let oom = if field(&events, "oom_kill").unwrap_or(0) > 0 {
             oom_cause(&self.cgroup, self.oom_watch.as_ref())
         } else {
             None
         };
-        let peak_bytes = self.peak.as_ref().map_or(0, read_number);
-        let peak_memory_bytes = peak_bytes.saturating_sub(self.base_bytes);
-
-        self.reset_peak();
         IndexMeasurement {
             oom,
             fork_refusal: None,
-            peak_memory_bytes,
+            cgroup_peak_bytes: self.peak.as_ref().map(read_number),
             is_spent: oom.is_some() || self.has_leftovers(),
         }
-    }
-
-    fn reset_peak(&mut self) {
-        self.peak.take_if(|peak| peak.write_at(b"0", 0).is_err());
-        self.base_bytes = self.usage.as_ref().map_or(0, read_number);
     }
 
     /// Whether files in memory, or shared memory, would take a noticeable part of the next index's
@@ -129,7 +112,7 @@ impl MemoryCounters {
             return false;
         };
         let bytes_max = limit_bytes / LEFTOVER_DIVISOR;
-        if self.base_bytes <= bytes_max {
+        if self.usage.as_ref().map_or(0, read_number) <= bytes_max {
             return false;
         }
         let stat = read_or_empty(&self.cgroup.join("memory.stat"));
@@ -167,7 +150,7 @@ mod tests {
             ..RunSpec::default()
         };
         spec.limits.memory_bytes = Some(1_000);
-        let mut meter = IndexMeter::start(&spec);
+        let meter = IndexMeter::start(&spec);
         assert!(!meter.measure().is_spent);
 
         write("memory.stat", "file 900\nshmem 500\n");

@@ -39,8 +39,9 @@ pub(crate) fn oom_cause(cgroup: &Path, watch: Option<&OomWatch>) -> Option<OomSc
     oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
 }
 
-/// Returns the most memory that the cgroup has used. cgroup v2 records it since Linux 5.19.
-pub(crate) fn peak_memory_bytes(cgroup: &Path) -> Option<i64> {
+/// Returns the most memory that the cgroup has used, with its page cache. cgroup v2 records it since
+/// Linux 5.19.
+pub(crate) fn peak_memory_bytes(cgroup: &Path) -> Option<u64> {
     let read = |file: &str| fs::read_to_string(cgroup.join(file)).ok();
     let text = read("memory.peak").or_else(|| read("memory.max_usage_in_bytes"))?;
     text.trim().parse().ok().filter(|bytes| *bytes > 0)

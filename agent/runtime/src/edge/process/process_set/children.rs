@@ -4,11 +4,11 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::io::Errno;
-use rustix::process::{Signal, WaitOptions, kill_process, wait};
+use rustix::process::{Signal, kill_process};
 
 use super::SupervisedRun;
 use crate::Started;
+use crate::edge::kernel::raw::{self, ChildWait};
 use crate::edge::kernel::{clock, signals};
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::kill;
@@ -92,10 +92,13 @@ impl SupervisedRun<'_> {
     /// plain command, and those in sessions of their own.
     pub(in crate::edge::process) fn wait_for_children(&mut self) {
         while let Some(left_ms) = self.children_grace_ms() {
-            match wait(WaitOptions::NOHANG) {
-                Ok(Some(_)) | Err(Errno::INTR) => continue,
-                Ok(None) => {}
-                Err(_no_child) => break,
+            match raw::reap_child(false) {
+                Ok(ChildWait::Reaped(child)) => {
+                    self.reaped.add(&child);
+                    continue;
+                }
+                Ok(ChildWait::AllRunning) => {}
+                Ok(ChildWait::NoChildren) | Err(_) => break,
             }
             let watched = self.terminal.watched().chain([self.signals.as_fd()]);
             let timeout = Duration::from_millis(left_ms.min(RECHECK_INTERVAL_MS));

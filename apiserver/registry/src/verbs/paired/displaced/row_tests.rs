@@ -28,7 +28,10 @@ fn each_run_that_a_task_remembers_becomes_a_row() {
     let status = json!({
         "state": "Finished", "attempt": 1, "agent": "n1", "exitCode": 0, "peakMemoryBytes": 2048,
         "startedAt": "1970-01-01T00:00:05.000000Z", "finishedAt": "1970-01-01T00:00:07.000000Z",
-        "earlierRuns": [{"attempt": 0, "state": "Failed", "exitCode": 3}],
+        "cpuMilliseconds": 9, "createdBy": "ann",
+        "earlierRuns": [
+            {"attempt": 0, "state": "Failed", "exitCode": 3, "agent": "n0", "resources": {"cpus": 2}},
+        ],
     });
     fixture.store("Task", "old", &json!({"status": status}));
     fixture.create(RUN, &task("new")).unwrap();
@@ -45,6 +48,15 @@ fn each_run_that_a_task_remembers_becomes_a_row() {
     assert_eq!(last.peak_memory_kib, Some(2));
     let source = last.source.unwrap();
     assert_eq!((source.attempt, source.agent.as_deref()), (1, Some("n1")));
+    assert_eq!(
+        (source.user.as_deref(), last.cpu_ms),
+        (Some("ann"), Some(9))
+    );
+    let source = first.source.unwrap();
+    assert_eq!(
+        json!([source.agent, source.resources]),
+        json!(["n0", {"cpus": 2}])
+    );
 }
 
 #[test]
