@@ -46,6 +46,7 @@ i=$SLURM_ARRAY_TASK_ID; run=$i-$RANDOM-$RANDOM
 echo "start $run" >>ledger; echo "start $run"
 [ -z "$(ls -A "$SLURM_TMPDIR")" ] || echo "leftover $run" >>ledger
 [ $((i % 7)) != 0 ] || touch "$SLURM_TMPDIR/file"
+[ $((i % 5)) != 0 ] || echo "end $run" >"$STOA_SANDBOX/result" || exit 4
 if [ -e hurry ]; then :; elif [ $((i % 61)) = 5 ]; then sleep 2; else sleep 0.0$((i % 9 + 1)); fi
 [ $((i % 97)) != 3 ] || [ -e fixed ] || exit 3
 echo "end $run" >>ledger; echo "end $run" >&3
@@ -245,6 +246,14 @@ class Round:
                 lines[int(index)].append("reported as incomplete")
         return lines
 
+    def check_files(self, ends: set[str]) -> None:
+        target = self.directory / "fetched"
+        self.cluster.stoa(*TENANT, "cp", f"{self.name}:result", str(target))
+        for index in range(5, self.count + 1, 5):
+            text = (target / str(index) / "result").read_text().strip()
+            if text not in ends or not text.startswith(f"end {index}-"):
+                sys.exit(f"index {index} has succeeded, but its file has {text!r}")
+
     def check(self) -> int:
         """Returns the number of rows."""
         ledger = (self.directory / "ledger").read_text().splitlines()
@@ -257,6 +266,7 @@ class Round:
         for row in json.loads(self.cluster.stoa(*TENANT, "runs", self.name, "-o=json"))["items"]:
             states[int(row["name"].rpartition("_")[2])].append(row["state"])
 
+        self.check_files(ends)
         logs = self.logs()
         for index in range(1, self.count + 1):
             facts = f"index {index}: {starts[index]} starts, rows {states[index]}, log {logs[index]}"

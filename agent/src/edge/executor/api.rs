@@ -15,7 +15,7 @@ use mesos_listener::{
 };
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::process::{follow, sync_result_volumes};
+use runtime::edge::process::{follow, sync_result_files};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -168,7 +168,7 @@ impl ExecutorApiState {
         let synced = spawn_blocking(move || {
             let spec = follow::spec_or_default(&dir)
                 .map_err(|error| format!("the volumes cannot be found: {error}"))?;
-            sync_result_volumes(&dir, &spec)
+            sync_result_files(&dir, &spec)
         });
         synced.await.map_err(|error| error.to_string())?
     }

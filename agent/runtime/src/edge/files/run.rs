@@ -130,7 +130,13 @@ impl RunDir {
     /// Returns the directory with the files that a pilot's index has left in the sandbox. It exists
     /// only once that run has ended, and only if it has left any.
     pub fn index_files(&self, id: IndexRunId) -> PathBuf {
-        self.0.join(format!("indexes/{}.{}", id.index, id.run))
+        self.all_index_files()
+            .join(format!("{}.{}", id.index, id.run))
+    }
+
+    /// Returns the parent of those directories. It exists only once an index has left a file.
+    pub(crate) fn all_index_files(&self) -> PathBuf {
+        self.0.join("indexes")
     }
 
     /// Creates the directory, unless it exists.

@@ -9,7 +9,7 @@ use super::journal_path;
 use crate::RunSpec;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::clock;
-use crate::edge::process::sync_result_volumes;
+use crate::edge::process::sync_result_files;
 
 /// Names the format.
 const MAGIC: [u8; 4] = *b"SPJ1";
@@ -82,7 +82,7 @@ pub(super) fn open(dir: &RunDir) -> io::Result<Option<(File, JournalHeader)>> {
     Ok(JournalHeader::read(&journal)?.map(|header| (journal, header)))
 }
 
-/// Makes the records up to `offset` durable and trusted, after their output and the run's result volumes.
+/// Makes the records up to `offset` durable and trusted, after their output and the files that they wrote.
 /// `journal` must be open for reading and writing.
 ///
 /// # Errors
@@ -99,7 +99,7 @@ pub(super) fn commit(
     let record_failure = |_: &io::Error| {
         let _best_effort = journal.write_all_at(&[1], SYNC_FAILED_AT as u64);
     };
-    let sync_volumes = |()| sync_result_volumes(dir, spec).map_err(io::Error::other);
+    let sync_volumes = |()| sync_result_files(dir, spec).map_err(io::Error::other);
     let synced = output.sync_data().and_then(sync_volumes);
     synced.inspect_err(record_failure)?;
     if JournalHeader::read(journal)?.is_none_or(|header| header.has_failed_sync) {

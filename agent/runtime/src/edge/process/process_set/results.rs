@@ -26,17 +26,28 @@ impl SupervisedRun<'_> {
         }
         // Without this record, a command that exits with 0 on SIGTERM would count as finished.
         let _best_effort = self.dir.sync_kill_record();
-        sync_result_volumes(self.dir, self.spec)
+        sync_result_files(self.dir, self.spec)
             .map_err(|problem| format!("exited with 0, but {problem}"))
     }
 }
 
-/// Makes a run's writes to the volumes that may be read after a reboot durable.
+/// Makes a run's writes durable that may be read after a reboot: those to its volumes, and the files
+/// that `stoa cp` fetches as its results.
 ///
 /// # Errors
 /// A message for the task's status.
-pub fn sync_result_volumes(dir: &RunDir, spec: &RunSpec) -> Result<(), String> {
+pub fn sync_result_files(dir: &RunDir, spec: &RunSpec) -> Result<(), String> {
     let run = spec.container_spec.as_ref();
+    let submission = run.and_then(|run| run.submission.as_deref());
+    let synced = if spec.is_pilot() {
+        sync_file_system(&dir.all_index_files())
+    } else if submission.is_some_and(|submission| submission.files.is_some()) {
+        sync_file_system(&spec.sandbox)
+    } else {
+        Ok(())
+    };
+    synced.map_err(|error| format!("the sandbox has lost writes: {error}"))?;
+
     let volumes = run.map(result_volumes).unwrap_or_default();
     if volumes.is_empty() {
         return Ok(());
