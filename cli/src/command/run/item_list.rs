@@ -11,6 +11,7 @@ use manifests::kinds::upload::Upload;
 use super::array_job::INDEX_MAX;
 use crate::command::upload::send::ChunkSource;
 use crate::exit::{CliError, CliResult};
+use crate::output;
 
 /// What ends an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub(super) struct NewItems {
     /// The items, each followed by a zero byte.
     text: String,
     count: i32,
+    /// The first line that ends with a space, which an editor does not show.
+    padded_line: Option<u64>,
 }
 
 impl NewItems {
@@ -33,7 +36,13 @@ impl NewItems {
         let place = format!("--each {}", path.display());
         let bytes =
             read_bounded(path).map_err(|error| CliError::usage(&place).with_cause(error))?;
-        Self::parse(&bytes, separator).map_err(|error| error.at(&place))
+        let items = Self::parse(&bytes, separator).map_err(|error| error.at(&place))?;
+        if let Some(line) = items.padded_line {
+            output::warn(&[format!(
+                "{place}: line {line} ends with a space, which is a part of its item"
+            )]);
+        }
+        Ok(items)
     }
 
     pub(super) const fn count(&self) -> i32 {
@@ -70,6 +79,9 @@ impl NewItems {
             for item in parts.filter(|part| !part.trim_ascii().is_empty()) {
                 self.add(item)
                     .map_err(|error| error.at(&format!("line {number}")))?;
+                if item.last().is_some_and(u8::is_ascii_whitespace) {
+                    self.padded_line.get_or_insert(number);
+                }
             }
         }
         Ok(())
@@ -178,6 +190,8 @@ mod tests {
         ] {
             assert_eq!(parse(&saved, Line).unwrap(), "a\0 b ü \0'$(c)' #\0");
         }
+        let items = NewItems::parse(lines.as_bytes(), Line).unwrap();
+        assert_eq!(items.padded_line, Some(2));
     }
 
     #[test]

@@ -90,12 +90,11 @@ impl SentFiles {
 }
 
 fn describe_size(bytes: u64) -> String {
-    let size = format_size(bytes);
-    if size.ends_with('i') {
-        size
-    } else {
-        format!("{size} bytes")
+    // `format_size` gives small sizes no unit.
+    if bytes < 10 << 10 {
+        return format!("{}Ki", bytes.div_ceil(1 << 10));
     }
+    format_size(bytes)
 }
 
 fn build_archive(path: &Path, warnings: &mut Vec<String>) -> CliResult<SentArchive> {
