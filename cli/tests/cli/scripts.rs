@@ -233,7 +233,7 @@ fn check_array_results(dir: &Path) {
     expect(dir, "cp sweep_7:result seventh", 0);
     assert_eq!(fs::read_to_string(dir.join("seventh")).unwrap(), "7\n");
     expect(dir, "cp seventh sweep_7:result", 1);
-    expect(dir, "cp sweep_7-8:result several", 2);
+    expect(dir, "cp sweep_7-8:result several", 1);
     expect(dir, "logs sweep_7 --previous", 1);
     expect(dir, "logs sweep_102", 3);
     assert!(expect(dir, "exec sweep_7 -- true", 1).contains("not running"));
