@@ -76,16 +76,16 @@ fn a_trailing_array_keeps_its_pilots() {
     for step in [1, 40] {
         let mut cluster = child(80 * step, SHORT);
         for batch in 1..=80 {
+            // It starts as any array does, before it knows how long an index takes.
+            if batch == 10 {
+                cluster.created_count = 0;
+            }
             let status = json!({ "completedIndexes": format!("0-{}", batch * step - 1) });
             set_parent(&mut cluster, "uid-p", &status);
             cluster.run_for(250);
         }
         assert!(cluster.finish() < 1_000);
-        assert!(
-            cluster.created_count <= 20,
-            "{} pilots",
-            cluster.created_count
-        );
+        assert_eq!(cluster.created_count, 0, "batches of {step}");
         cluster.check_rows();
     }
 }
