@@ -27,7 +27,9 @@ pub(super) async fn check(admin: &Client, client: &IsolationClient) -> TestResul
 
     let own = IsolationRequest::get(format!("{API}/namespaces/{B}/usage/users"));
     let (_, response) = client.send(&own).await?;
-    let billed = namespaces(&response)?;
+    // The headers are printed in braces too.
+    let body = response.find("}{").map_or("", |end| &response[end + 1..]);
+    let billed = namespaces(body)?;
     let is_own = !billed.is_empty() && billed.iter().all(|name| name == B);
     error::ensure(is_own, || response.clone())?;
 
