@@ -150,8 +150,9 @@ pub(crate) fn an_item_is_text_and_a_bad_one_fails_only_its_index() {
     let items = format!("{awkward}\0{}\0last\0", "x".repeat(60_000));
     host.cluster.put_upload("items", "Items", items.as_bytes());
     let spec = json!({
-        "command": ["sh", "-c", "printf '%s|' \"$@\" > seen", "sh", "<{}>", "$(V)", "{}{}{}"],
-        "env": [{"name": "V", "value": "{}"}],
+        "command": ["sh", "-c", "printf '%s|' \"$@\" > seen", "sh", "<{}>"],
+        "args": ["$(V)", "{}{}{}"],
+        "env": {"V": "{}"},
     });
     let spec = extended(spec, pilot("0-4", &json!({"items": "items"})));
     host.cluster.put("p", &json!({"spec": spec}));
