@@ -32,7 +32,7 @@ impl UsageHead {
     pub(crate) fn add(&mut self, interval: &UsageInterval, series_max: usize) -> bool {
         let mut is_complete = true;
         for (subject, sample) in &interval.samples {
-            let allowed = series_max * (1 + usize::from(subject.kind.is_billed()));
+            let allowed = series_max.saturating_mul(1 + usize::from(subject.kind.is_billed()));
             if let Some(series) = self.series.get_mut(subject) {
                 series.block.push(interval.start_s, sample);
             } else if subject.kind.is_bounded() || self.series.len() < allowed {
