@@ -72,7 +72,7 @@ pub(super) async fn trainer_resumes(python: &Path) -> TestResult<()> {
 
 pub(super) async fn executor_runs_functions(python: &Path) -> TestResult<()> {
     let cluster = TestCluster::start(ClusterConfig::new(1, 2).resources("cpus=2;mem=4Gi")).await?;
-    // Only such a tenant can run without root, and reach an interpreter in a home directory.
+    // Only such a tenant can run without root.
     let tenant = "create tenant lab --user=ann --security-level=privileged";
     let tenant = Vec::from_iter(tenant.split(' '));
     cluster.stoa(&tenant).await?.ok()?;

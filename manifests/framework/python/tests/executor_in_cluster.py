@@ -12,8 +12,9 @@ from stoa_framework import CallError, Executor
 from tests.own_module import halve
 
 TIMEOUT = 60
-# Unlike that of the virtual environment, this interpreter need not have cloudpickle.
-PYTHON = os.environ.get("HOST_PYTHON") or os.path.realpath(sys.executable)
+# A tenant cannot run an interpreter in root's home directory.
+SYSTEM_PYTHON = f"/usr/bin/python3.{sys.version_info.minor}"
+PYTHON = SYSTEM_PYTHON if os.path.exists(SYSTEM_PYTHON) else os.path.realpath(sys.executable)
 
 
 def stoa(*args):
