@@ -31,9 +31,6 @@ const RETRIES_MAX: u32 = 5;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A message lists indexes up to this length.
-const LIST_BYTES_MAX: usize = 200;
-
 /// Prints logs of one array, and collects what is missing from them.
 pub(super) struct IndexPrinter<'a> {
     cluster: &'a ClusterConnection,
@@ -312,15 +309,7 @@ fn window_length(runs: &[StoredRun]) -> usize {
 }
 
 fn abbreviate(indexes: Vec<i32>) -> String {
-    let indexes = IndexSet::default().with(indexes.into_iter());
-    let list = indexes.to_string();
-    match list
-        .get(..LIST_BYTES_MAX)
-        .and_then(|part| part.rsplit_once(','))
-    {
-        Some((first, _)) => format!("{first},... ({} indexes)", indexes.count()),
-        None => list,
-    }
+    IndexSet::default().with(indexes.into_iter()).abbreviated()
 }
 
 #[cfg(test)]
