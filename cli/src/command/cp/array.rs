@@ -210,6 +210,12 @@ impl ArraySource {
         for (indexes, cause) in &unpacked.failures {
             errors.push(format!("cannot copy {}: {cause}", self.named(indexes)));
         }
+        if !unpacked.failures.is_empty() {
+            let name = &self.work.name;
+            errors.push(format!(
+                "if those files are gone for good, `stoa rerun {name}_INDEXES{flag}` makes them again"
+            ));
+        }
         if !lost.is_empty() {
             let lost = self.named(lost);
             errors.push(format!(
@@ -242,7 +248,7 @@ impl ArraySource {
         }
         let repeated = unpacked.copied.without(&self.succeeded);
         if !repeated.is_empty() {
-            warnings.push(format!(
+            errors.push(format!(
                 "the rerun of {} has not succeeded, so the files are those of an earlier success",
                 self.named(&repeated)
             ));

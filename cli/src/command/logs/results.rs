@@ -13,40 +13,43 @@ use crate::cluster::{ClusterConnection, decode};
 use crate::command::history::{self, RowFilter, RunSet, StoredRun, displaced};
 use crate::command::work;
 use crate::exit::{CliError, CliResult, PartialFailure};
-use crate::output;
 
 /// The recorded runs of an array, and the indexes that should each have a success.
 struct ArrayRows {
     name: String,
     runs: RunSet,
     wanted: IndexSet,
+    /// Those that the Job counts as succeeded, if it still exists.
+    succeeded: Option<IndexSet>,
+}
+
+impl ArrayRows {
+    /// Returns the run that has each index's result. A rerun withdraws a success, even before it has a
+    /// row: the result may be that of an input which has since been corrected.
+    fn successes(&self) -> Vec<StoredRun> {
+        let is_result = |run: &StoredRun| {
+            let is_counted = match (&self.succeeded, run.index) {
+                (Some(succeeded), Some(index)) => succeeded.contains(index),
+                (None, _) | (_, None) => true,
+            };
+            is_counted && self.runs.row(run).result.state == TaskState::Finished
+        };
+        let last_runs = self.runs.by_index().filter_map(<[_]>::last);
+        last_runs.copied().filter(is_result).collect()
+    }
 }
 
 /// Prints the results that exist. Fails afterwards if an index has none, or one is incomplete.
 pub(super) async fn print(cluster: &ClusterConnection, args: &Args, text: &str) -> CliResult {
-    let ArrayRows { name, runs, wanted } = Box::pin(read(cluster, text)).await?;
-    let is_success = |run: &&StoredRun| runs.row(run).result.state == TaskState::Finished;
-    let mut successes = Vec::new();
-    let mut superseded = Vec::new();
-    for of_index in runs.by_index() {
-        let Some(success) = of_index.iter().rfind(is_success) else {
-            continue;
-        };
-        successes.push(*success);
-        if of_index.last().is_some_and(|last| last.run != success.run) {
-            superseded.extend(success.index);
-        }
-    }
+    let rows = Box::pin(read(cluster, text)).await?;
+    let successes = rows.successes();
+    let ArrayRows {
+        name, runs, wanted, ..
+    } = rows;
 
     let mut failure = PartialFailure::default();
     let printer = IndexPrinter::new(cluster, args, &name, false, false);
     failure.check(Box::pin(printer.print(&runs, &successes)).await);
-    if !superseded.is_empty() {
-        let indexes = IndexSet::default()
-            .with(superseded.into_iter())
-            .abbreviated();
-        output::warn(&[format!("{name}_{indexes}: a later run has not succeeded")]);
-    }
 
     let succeeded = IndexSet::default().with(successes.iter().filter_map(|run| run.index));
     let missing = wanted.without(&succeeded);
@@ -74,6 +77,7 @@ async fn read(cluster: &ClusterConnection, text: &str) -> CliResult<ArrayRows> {
             name: found.work.name,
             wanted: named.unwrap_or_else(|| IndexSet::default().with(with_rows)),
             runs: found.runs,
+            succeeded: None,
         });
     }
 
@@ -99,8 +103,14 @@ async fn read(cluster: &ClusterConnection, text: &str) -> CliResult<ArrayRows> {
     // A success that only a pilot reports may yet be lost, so its rows are left out.
     let filter = RowFilter::of(named.indexes.as_ref());
     let runs = history::read_runs(cluster, &head, &[], filter).await?;
+    let succeeded = Some(work::succeeded_indexes(&job));
     let completions = job.spec.and_then(|spec| spec.completions).unwrap_or(0);
     let all = || IndexSet::run_by(&job.metadata, completions);
     let wanted = named.indexes.unwrap_or_else(all);
-    Ok(ArrayRows { name, runs, wanted })
+    Ok(ArrayRows {
+        name,
+        runs,
+        wanted,
+        succeeded,
+    })
 }
