@@ -108,6 +108,10 @@ pub(super) fn check_template(
     request: &mut AdmissionAttributes<'_>,
     spec: &TaskSpec,
 ) -> Result<(), StatusError> {
+    // Its runs would belong to two users, and neither could fetch or rerun them all.
+    if let Some(user) = earlier_sender(request) {
+        check_user(request, &user)?;
+    }
     let Some(submission) = &spec.submission else {
         return Ok(());
     };
@@ -130,6 +134,14 @@ pub(super) fn check_template(
     Err(request.forbidden(&format!(
         "index {index} has no item: there are {count} items, and they count from 1"
     )))
+}
+
+/// Returns the user whose files the stored template has.
+fn earlier_sender(request: &AdmissionAttributes<'_>) -> Option<String> {
+    let annotations = &request.old?["spec"]["template"]["metadata"]["annotations"];
+    let text = annotations[Submission::ANNOTATION].as_str()?;
+    let files = codec::from_str::<Submission>(text).ok()?.files?;
+    sender(request.staged, request.namespace(), &files)
 }
 
 /// Returns the indexes of a Job, if it is an array.

@@ -159,6 +159,16 @@ fn only_their_sender_runs_anything_on_files() {
     let rerun = json!({"name": "x", "annotations": {"stoa.dev/rerun": "1"}});
     let rerun = json!({"kind": "Job", "metadata": rerun});
     assert!(fixture.patch("", &rerun).is_err());
+    let mut without_files = array(&json!({}), "1-4");
+    without_files["metadata"]["annotations"]["stoa.dev/rerun"] = json!("1");
+    let status = json!({"failedIndexes": "1", "failed": 1});
+    fixture
+        .patch(
+            "status",
+            &json!({"kind": "Job", "metadata": {"name": "x"}, "status": status}),
+        )
+        .unwrap();
+    assert_refused(fixture.patch("", &without_files), "files that ann has sent");
     let kill = object("Task", json!({"killed": true}));
     fixture.patch("", &kill).unwrap();
 
