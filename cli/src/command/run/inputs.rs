@@ -25,6 +25,8 @@ use crate::output;
 /// No Upload has this name, so the server refuses the manifest of a dry run.
 const NOT_SENT: &str = "not-sent";
 
+const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
+
 /// Where the files or the items come from.
 #[derive(Debug)]
 pub(super) enum UploadSource<T> {
@@ -79,6 +81,10 @@ impl Inputs {
         let mut parents = BTreeSet::from_iter(dependencies.map(|dependency| dependency.parent));
         parents.extend(array.iter().flat_map(|plan| plan.request.parents.clone()));
         let items = array.and_then(|plan| plan.items.take());
+        if items.is_some() && has_item_in_shell_code(&args.command) {
+            let error = CliError::usage("a shell would run each item in place of {} as code");
+            return Err(error.hint("write \"$STOA_ITEM\" there, within single quotes"));
+        }
         let first_item = match &items {
             Some(UploadSource::New(items)) => Some(items.first()),
             Some(UploadSource::Inherited(_)) | None => None,
@@ -149,6 +155,20 @@ impl Inputs {
         }
         Ok(())
     }
+}
+
+/// Whether `{}` is in the argument of a shell's `-c`. An item such as `a>b` would then overwrite a file.
+fn has_item_in_shell_code(command: &[String]) -> bool {
+    let is_shell = |word: &String| SHELLS.contains(&word.rsplit('/').next().unwrap_or_default());
+    let mut takes_code = false;
+    for word in command.iter().skip_while(|word| !is_shell(word)).skip(1) {
+        if word.starts_with('-') {
+            takes_code |= !word.starts_with("--") && word.contains('c');
+        } else if word != "pipefail" {
+            return takes_code && word.contains("{}");
+        }
+    }
+    false
 }
 
 /// A step has the files of its parents, unless it says itself where its files are.
@@ -230,5 +250,25 @@ async fn find<T: DeserializeOwned>(
         Ok(response) => decode(&response.value).map(Some),
         Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(None),
         Err(error) => Err(cluster.to_cli_error(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_item_may_be_a_shells_argument_but_not_its_code() {
+        for (command, is_code) in [
+            ("sh|-c|cat {}", true),
+            ("env|A=1|/bin/bash|-ec|cat {} > out", true),
+            ("sh|-c|cat \"$0\"|{}", false),
+            ("bash|-eo|pipefail|-c|cat {}", true),
+            ("bash|run.sh|-c|{}", false),
+            ("wc|-c|{}", false),
+        ] {
+            let words = Vec::from_iter(command.split('|').map(str::to_owned));
+            assert_eq!(has_item_in_shell_code(&words), is_code, "{command}");
+        }
     }
 }
