@@ -104,6 +104,7 @@ fn build_archive(path: &Path, warnings: &mut Vec<String>) -> CliResult<SentArchi
     }
 
     let mut archive = SentArchive::new(root.clone());
+    let mut outward_links = Vec::new();
     for entry in walk(&root) {
         let entry = match entry {
             Ok(entry) => entry,
@@ -119,7 +120,12 @@ fn build_archive(path: &Path, warnings: &mut Vec<String>) -> CliResult<SentArchi
             continue;
         }
         let relative = entry.path().strip_prefix(&root).map_err(unreadable)?;
-        match entry_kind(&entry)? {
+        let kind = entry_kind(&entry)?;
+        if matches!(&kind, Some(EntryKind::Symlink(target)) if leaves(&root, entry.path(), target))
+        {
+            outward_links.push(relative.to_owned());
+        }
+        match kind {
             Some(kind) => archive.push(
                 relative.into(),
                 kind,
@@ -134,7 +140,22 @@ fn build_archive(path: &Path, warnings: &mut Vec<String>) -> CliResult<SentArchi
     if archive.file_count() == 0 {
         return Err(CliError::usage("it has no files that are not ignored"));
     }
+    if let Some(first) = outward_links.first() {
+        warnings.push(format!(
+            "the targets of {} symbolic links, such as {}, are not sent; unless the hosts have them, send copies",
+            outward_links.len(),
+            first.display()
+        ));
+    }
     Ok(archive.finish())
+}
+
+/// Whether a link finds its target elsewhere than in a run's copy of `root`.
+fn leaves(root: &Path, link: &Path, target: &Path) -> bool {
+    target.is_absolute()
+        || link
+            .canonicalize()
+            .is_ok_and(|real| !real.starts_with(root))
 }
 
 fn single_file(path: &Path) -> CliResult<SentArchive> {

@@ -145,3 +145,19 @@ fn nothing_or_too_much_is_refused() {
     sparse.set_len(Upload::BYTES_MAX).unwrap();
     assert!(error().contains("with big, the files exceed 4 GiB"));
 }
+
+#[test]
+fn links_to_what_is_not_sent_are_named() {
+    let dir = tempdir().unwrap();
+    write(dir.path(), "outside", "");
+    write(dir.path(), "sent/inside", "");
+    let root = dir.path().join("sent");
+    symlink("inside", root.join("a")).unwrap();
+    symlink("../outside", root.join("b")).unwrap();
+    symlink(root.join("inside"), root.join("c")).unwrap();
+    let warnings = SentFiles::list(&root).unwrap().warnings.concat();
+    assert!(
+        warnings.contains("2 symbolic links, such as b,"),
+        "{warnings}"
+    );
+}
