@@ -11,8 +11,8 @@ use manifests::kinds::upload::Upload;
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::exit::{CliError, CliResult};
 
-/// Enough requests to hide the round trips, while their chunks take little memory.
-const CHUNKS_IN_FLIGHT: usize = 8;
+/// Enough requests to hide the round trips. They share the link, and each must arrive within 30 s.
+const CHUNKS_IN_FLIGHT: usize = 4;
 
 /// The items of an array.
 #[derive(Debug, Default)]
