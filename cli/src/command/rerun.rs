@@ -9,7 +9,7 @@ mod submission;
 use k8s_openapi::api::batch::v1::Job;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::duration::Span;
-use manifests::kinds::submission::SealedVariables;
+use manifests::kinds::submission::{SealedVariables, Submission};
 use manifests::kinds::{Task, TaskGroup};
 use manifests::workload::{RERUN_ANNOTATION, is_array};
 use serde_json::{Value, json};
@@ -218,7 +218,7 @@ fn job_patch(
     changes: &RerunChanges,
     of_submission: &SubmissionChanges<'_>,
 ) -> Result<Value, String> {
-    let mut stored = submission::of_job(&job);
+    let mut stored = Submission::of_job(&job).map(Box::new);
     of_submission.apply(&mut stored)?;
     if let Some(changed) = &stored {
         set_submission(&mut job, (**changed).clone());

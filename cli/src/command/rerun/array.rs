@@ -9,11 +9,12 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::dependency::{WorkKind, WorkRef};
+use manifests::kinds::submission::Submission;
 use manifests::workload::{IndexSet, RERUN_INDEXES_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::changes::RerunChanges;
-use super::{FIELD_MANAGER, job_patch, later_steps, send_patch, submission, submission_changes};
+use super::{FIELD_MANAGER, job_patch, later_steps, send_patch, submission_changes};
 use crate::cluster::{ClusterConnection, with_query};
 use crate::command::work;
 use crate::exit::{CliError, CliResult};
@@ -131,7 +132,7 @@ async fn prepare_later(
     waiting: &IndexSet,
     changes: &RerunChanges,
 ) -> CliResult<Option<ArrayRerun>> {
-    let files = |job| submission::of_job(job).and_then(|submission| submission.files);
+    let files = |job| Submission::of_job(job).and_then(|submission| submission.files);
     let changes = changes.for_later_step(files(step) == files(first));
     let redone = later_steps::wanted_indexes(step, redone);
     let mut named = redone.clone();

@@ -1,7 +1,5 @@
 //! What `stoa rerun` changes in a stored submission: the script, the sent files, and the submitter's variables and umask.
 
-use k8s_openapi::api::batch::v1::Job;
-use manifests::codec;
 use manifests::kinds::submission::{SealedVariables, Submission};
 use serde_json::Value;
 
@@ -61,19 +59,6 @@ impl SubmissionChanges<'_> {
         *script = new.spec.clone();
         Ok(())
     }
-}
-
-/// Returns the submission of a Job's Pods.
-pub(super) fn of_job(job: &Job) -> Option<Box<Submission>> {
-    let annotations = job
-        .spec
-        .as_ref()?
-        .template
-        .metadata
-        .as_ref()?
-        .annotations
-        .as_ref()?;
-    codec::from_str(annotations.get(Submission::ANNOTATION)?).ok()
 }
 
 /// Encrypts this process's variables for a rerun of the object.

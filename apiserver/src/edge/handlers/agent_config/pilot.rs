@@ -1,7 +1,6 @@
 //! Finds what a pilot leaves to its array: the text of the script, and the ciphertext of the variables.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::codec;
 use manifests::kinds::PilotSpec;
 use manifests::kinds::submission::{SealedVariables, Submission};
 
@@ -10,9 +9,7 @@ pub(super) fn complete_submission(pilot: &PilotSpec, job: &Job) -> Option<Submis
     if job.metadata.uid.as_ref() != Some(&pilot.job_uid) {
         return None;
     }
-    let template = job.spec.as_ref()?.template.metadata.as_ref()?;
-    let text = template.annotations.as_ref()?.get(Submission::ANNOTATION)?;
-    let mut submission: Submission = codec::from_str(text).ok()?;
+    let mut submission = Submission::of_job(job)?;
 
     // Anybody may change the annotation, but only the ciphertext with the template's user and id opens.
     if let Some(variables) = &mut submission.variables {
