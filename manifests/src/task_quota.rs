@@ -1,5 +1,5 @@
 //! How the users of a namespace share a ResourceQuota's counts of Tasks. Admission and the allocator
-//! each enforce a part (docs/decisions/105-backlogs.md).
+//! each enforce a part (docs/decisions/102-backlogs.md).
 
 /// The entry that counts Tasks in any state.
 pub const COUNT_ENTRY: &str = "count/tasks.stoa.dev";

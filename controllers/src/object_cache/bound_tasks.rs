@@ -1,4 +1,4 @@
-//! Keeps the bound tasks of a tenant within its quota's `pods` (docs/decisions/105-backlogs.md).
+//! Keeps the bound tasks of a tenant within its quota's `pods` (docs/decisions/102-backlogs.md).
 //!
 //! Admission does not charge a plain Task to that entry, so that a backlog refuses nobody's work. The
 //! Task waits here instead.

@@ -1,4 +1,4 @@
-//! Keeps one user from taking the whole of a quota's count of Tasks (docs/decisions/105-backlogs.md).
+//! Keeps one user from taking the whole of a quota's count of Tasks (docs/decisions/102-backlogs.md).
 
 use std::cmp::Reverse;
 
