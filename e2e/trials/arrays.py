@@ -78,6 +78,18 @@ class FaultyCluster(ProcessCluster):
         process.kill()
         process.wait()
 
+    def kill_leader(self) -> None:
+        members = [line.split() for line in self.stoa("member", "list").splitlines()]
+        leader = next(row[0] for row in members if "Leader" in row)
+        self.kill(leader)
+        self.restart(leader, self.binary)
+
+    def shut_down(self) -> None:
+        for name in *AGENTS, *SERVERS:
+            self.stop(name)
+        for name in AGENTS:
+            subprocess.call([self.binary, "agent", "reset", f"--data-dir={self.directory / name}"], stdout=subprocess.DEVNULL)
+
     def host_processes(self, agent: str) -> list[int]:
         """Returns the agent's supervisors and commands."""
         found = []
@@ -213,10 +225,7 @@ class Round:
                     os.kill(pid, signal.SIGKILL)
 
     def kill_leader(self) -> None:
-        members = [line.split() for line in self.cluster.stoa("member", "list").splitlines()]
-        leader = next(row[0] for row in members if "Leader" in row)
-        self.cluster.kill(leader)
-        self.cluster.restart(leader, self.cluster.binary)
+        self.cluster.kill_leader()
 
     def finish(self) -> None:
         (self.directory / "hurry").touch()
@@ -331,10 +340,8 @@ def main() -> None:
         for seed in args.seeds:
             run_seed(cluster, seed, args.indexes, args.faults)
     finally:
-        for name in *AGENTS, *SERVERS:
-            cluster.stop(name)
+        cluster.shut_down()
         for name in AGENTS:
-            subprocess.call([args.stoa, "agent", "reset", f"--data-dir={directory / name}"], stdout=subprocess.DEVNULL)
             subprocess.call(["umount", "--lazy", directory / name])
     shutil.rmtree(directory)
 
