@@ -9,7 +9,6 @@ use manifests::workload::{ARRAY_MANAGER, IndexSet};
 use objects::status::StatusError;
 use serde_json::Value;
 
-use super::host_permissions::{self, AGENT_USERS};
 use super::{AdmissionAttributes, submitter, variables};
 use crate::authorize::is_superuser;
 use crate::field::{Field, field};
@@ -201,10 +200,7 @@ fn take_in_use(
 }
 
 fn check_user(request: &AdmissionAttributes<'_>, user: &str) -> Result<(), StatusError> {
-    let context = request.context;
-    if context.requester().name == user
-        || host_permissions::may_use(request.namespace(), context, AGENT_USERS)
-    {
+    if variables::may_act_for(request, user) {
         return Ok(());
     }
     Err(request.forbidden(&format!(

@@ -66,11 +66,15 @@ pub(super) fn check_template(
         .map_or(Ok(()), |sealed| check_user(request, &sealed.user))
 }
 
-fn check_user(request: &AdmissionAttributes<'_>, user: &str) -> Result<(), StatusError> {
+/// Whether the requester may use what is private to `user`.
+pub(super) fn may_act_for(request: &AdmissionAttributes<'_>, user: &str) -> bool {
     let context = request.context;
-    if context.requester().name == user
+    context.requester().name == user
         || host_permissions::may_use(request.namespace(), context, AGENT_USERS)
-    {
+}
+
+fn check_user(request: &AdmissionAttributes<'_>, user: &str) -> Result<(), StatusError> {
+    if may_act_for(request, user) {
         return Ok(());
     }
     Err(request.forbidden(&format!(
