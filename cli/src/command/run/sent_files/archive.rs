@@ -171,7 +171,8 @@ impl ChunkSource for SentArchive {
 
     fn read_chunk(&self, number: usize) -> CliResult<Vec<u8>> {
         let range = &self.chunks[number];
-        let mut bytes = vec![0; (range.end - range.start) as usize];
+        // The allocator would get a zeroed block of this size from the kernel, at a fault for each page.
+        let mut bytes = [0].repeat((range.end - range.start) as usize);
         let started = self
             .entries
             .partition_point(|entry| entry.start <= range.start);
