@@ -120,7 +120,8 @@ def python(cluster: FaultyCluster, count: int, has_faults: bool) -> None:
         check("the exceptions", failed, {index: ValueError for index in paths if is_broken(index)})
         for index in failed:
             futures[index] = pool.submit(align, str(paths[index]), str(index))
-        called = list(pool.map(lambda pair: (pair[0], -pair[1]), [future.result() for future in futures.values()]))
+        pairs = [future.result() for future in futures.values()]
+        called = list(pool.map(lambda pair: (pair[0], -pair[1]), pairs, chunksize=50))
         check("the results", called, [(str(path), -index) for index, path in paths.items()])
         check("the last step's results", pool.submit(len, called).result(), count)
 

@@ -132,10 +132,11 @@ def measure_system(args: argparse.Namespace) -> None:
     with SYSTEMS[args.system](args) as workloads:
         workloads.functions(4 * SLOTS)
         for name, workload, added in ("functions", workloads.functions, 0), ("pipeline", workloads.pipeline, 1):
+            count = getattr(args, name)
             began = time.monotonic()
-            results = workload(args.items)
+            results = workload(count)
             seconds[name] = time.monotonic() - began
-            if results != [number * number + added for number in range(args.items)]:
+            if results != [number * number + added for number in range(count)]:
                 sys.exit(f"{args.system} has wrong results for the {name}")
     print(f"\n{json.dumps(seconds)}")
 
@@ -152,7 +153,7 @@ def functions(args: argparse.Namespace) -> None:
         for system, measured in rounds.items():
             seconds = [one[workload] for one in measured]
             spread = f"{min(seconds):.2f} to {max(seconds):.2f}"
-            print(f"{workload} of {args.items} items, {system}: {median(seconds):.2f} s ({spread})", flush=True)
+            print(f"{workload} of {getattr(args, workload)} items, {system}: {median(seconds):.2f} s ({spread})", flush=True)
 
 
 def tar_over_socket(source: Path, target: Path) -> float:
@@ -208,7 +209,8 @@ def main() -> None:
     parser.add_argument("--host-python", default="/usr/bin/python3", help="of the same version; any user can run it")
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
-    parser.add_argument("--items", type=int, default=5000)
+    parser.add_argument("--functions", type=int, default=5000, help="the number of single calls")
+    parser.add_argument("--pipeline", type=int, default=1000, help="the number of items that pass two steps")
     parser.add_argument("--rounds", type=int, default=1, help="in which the systems alternate")
     parser.add_argument("--files", type=int, default=10_000, help="the number of small files to send")
     parser.add_argument("--megabytes", type=int, default=1000, help="the size of the large file to send")
