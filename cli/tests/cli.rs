@@ -179,7 +179,6 @@ fn usage_errors_exit_with_2() {
         "frobnicate",
         "get",
         "get tasks -o xml",
-        "wait task/x",
         "run x",
         "run x -p http:80 -- true",
         "wait task/x --for=ready",
