@@ -43,7 +43,7 @@ const SINGLES_MIN: usize = 32;
 /// A pilot's age at which the allocator decides again who gets its capacity.
 const LIFETIME: SignedDuration = SignedDuration::from_secs(30);
 
-/// The same while other work waits.
+/// The same while other work waits, from the end of the pilot's start.
 const CONTENDED_LIFETIME: SignedDuration = SignedDuration::from_secs(5);
 
 /// The numbers of indexes that wait for a pilot.
@@ -164,15 +164,19 @@ impl RangePlanner<'_> {
             return;
         }
 
-        let lifetime = if self.do_others_wait {
-            CONTENDED_LIFETIME
-        } else {
-            LIFETIME
-        };
-        // Up to a fifth less, so that pilots which started together do not end together.
-        let spread = pilot.task.name().bytes().map(i32::from).sum::<i32>() % 16;
         let bound_at = cached.status.bound_at.as_ref();
         let since = bound_at.map_or(pilot.task.created(), |at| at.0);
+        let mut lifetime = LIFETIME;
+        if self.do_others_wait {
+            // After a slow start, such as a large fetch, the pilot would otherwise run only one index.
+            let started_at = cached.status.started_at.as_ref();
+            let startup = started_at
+                .map_or(self.context.now, |at| at.0)
+                .duration_since(since);
+            lifetime = (CONTENDED_LIFETIME + startup).clamp(CONTENDED_LIFETIME, LIFETIME);
+        }
+        // Up to a fifth less, so that pilots which started together do not end together.
+        let spread = pilot.task.name().bytes().map(i32::from).sum::<i32>() % 16;
         let is_old = self.context.now.duration_since(since) > lifetime - lifetime * spread / 80;
         pilot.is_ending = is_old
             || self

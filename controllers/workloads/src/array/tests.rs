@@ -315,6 +315,19 @@ fn a_pilot_ends_within_seconds_only_if_others_wait() {
 }
 
 #[test]
+fn a_slow_start_leaves_a_pilot_its_time_while_others_wait() {
+    let mut cluster = SimulatedCluster::new(1_000, &json!({ "parallelism": 1 }), |_, _| (50, 0));
+    let other = json!({ "metadata": { "name": "other" }, "spec": {} });
+    cluster.fixture.put("tasks", other);
+    cluster.delay_ms = 6_000;
+    cluster.run_for(100);
+    cluster.delay_ms = 10;
+    cluster.run_for(8_000);
+    assert_eq!(cluster.created_count, 1);
+    assert!(cluster.starts.len() > 10, "{}", cluster.starts.len());
+}
+
+#[test]
 fn other_work_of_the_tenant_waits_behind_one_generation_of_pilots() {
     let mut cluster = array(10_000, SHORT);
     cluster.slots = 2;

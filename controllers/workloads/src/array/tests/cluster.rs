@@ -263,6 +263,9 @@ impl SimulatedCluster {
             while let Some((_, state, report)) =
                 pilot.reports.pop_front_if(|(due_ms, ..)| *due_ms <= now_ms)
             {
+                if pilot.task["status"]["state"] == "Staging" {
+                    pilot.task["status"]["startedAt"] = json!(MicroTime(self.fixture.now));
+                }
                 pilot.task["status"]["state"] = json!(state);
                 pilot.task["status"]["pilot"] = json!(report);
                 self.fixture.put("tasks", pilot.task.clone());
