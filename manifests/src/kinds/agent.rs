@@ -377,8 +377,8 @@ pub struct AgentStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
     /// Features that the agent supports: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`,
-    /// `NamespaceUser`, `Nfs`, `BlockVolumes`, `AppArmor`. A task is placed only on agents that have
-    /// all the features it needs.
+    /// `NamespaceUser`, `Nfs`, `BlockVolumes`, `AppArmor`, `Pilots`, `SentFiles`. A task is placed only
+    /// on agents that have all the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
     /// The attributes that the agent has reported, but that only an administrator may set as labels.
