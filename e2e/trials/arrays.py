@@ -10,7 +10,8 @@ rerun. Every run writes its start and its end to a ledger outside the agents' di
 - an index has started more often than it has rows only if its host was lost.
 
 Each agent has a file system of its own. A power cut discards what is not synced there, so a result that was reported
-before its sync loses its log.
+before its sync loses its log or its files. Runs leave files only under even seeds, because the sync of those also covers
+the logs, and would hide a missing sync of theirs.
 """
 import argparse
 import fcntl
@@ -45,8 +46,10 @@ trap 'exit 0' TERM; exec 3>&2 2>/dev/null
 i=$SLURM_ARRAY_TASK_ID; run=$i-$RANDOM-$RANDOM
 echo "start $run" >>ledger; echo "start $run"
 [ -z "$(ls -A "$SLURM_TMPDIR")" ] || echo "leftover $run" >>ledger
-[ $((i % 7)) != 0 ] || touch "$SLURM_TMPDIR/file"
-[ $((i % 5)) != 0 ] || echo "end $run" >"$STOA_SANDBOX/result" || exit 4
+if [ -e leave-files ]; then
+  [ $((i % 7)) != 0 ] || touch "$SLURM_TMPDIR/file"
+  [ $((i % 5)) != 0 ] || echo "end $run" >"$STOA_SANDBOX/result" || exit 4
+fi
 if [ -e hurry ]; then :; elif [ $((i % 61)) = 5 ]; then sleep 2; else sleep 0.0$((i % 9 + 1)); fi
 [ $((i % 97)) != 3 ] || [ -e fixed ] || exit 3
 echo "end $run" >>ledger; echo "end $run" >&3
@@ -140,9 +143,11 @@ class Round:
         self.may_lose_rows = False
         self.may_lose_output = False
 
-    def submit(self) -> None:
+    def submit(self, leaves_files: bool) -> None:
         self.directory.mkdir()
         self.directory.chmod(0o777)
+        if leaves_files:
+            (self.directory / "leave-files").touch()
         script = self.directory / "job.sh"
         script.write_text(SCRIPT)
         flags = ["--cpus=1", "--mem=64Mi", "--export=NONE", f"--workdir={self.directory}", f"--array=1-{self.count}"]
@@ -275,7 +280,8 @@ class Round:
         for row in json.loads(self.cluster.stoa(*TENANT, "runs", self.name, "-o=json"))["items"]:
             states[int(row["name"].rpartition("_")[2])].append(row["state"])
 
-        self.check_files(ends)
+        if (self.directory / "leave-files").exists():
+            self.check_files(ends)
         logs = self.logs()
         for index in range(1, self.count + 1):
             facts = f"index {index}: {starts[index]} starts, rows {states[index]}, log {logs[index]}"
@@ -304,7 +310,7 @@ def run_seed(cluster: FaultyCluster, seed: int, indexes: int, only: str) -> None
         chosen = faults[first : first + FAULTS_PER_ROUND]
         current = Round(cluster, f"seed{seed}-{first}", indexes, draw)
         print(f"{current.name}: {', '.join(fault.__name__ for fault in chosen)}", flush=True)
-        current.submit()
+        current.submit(leaves_files=seed % 2 == 0)
         for fault in chosen:
             current.wait_for_progress()
             fault(current)
