@@ -176,6 +176,14 @@ impl ArraySource {
         let body = match cluster.stream(&route).await {
             // An array has no history before its first pilot.
             Err(error) if error.is_not_found() => return Ok((UnpackedIndexes::default(), Ok(()))),
+            // After a colleague's rerun, the runs of one array can be private to different users.
+            Err(error) if error.code() == Some(403) => {
+                let name = &self.work.name;
+                let hint = format!(
+                    "`stoa runs {name} -o wide` has the user of each run; name your own indexes as in {name}_1,5-9"
+                );
+                return Err(cluster.to_cli_error(error).hint(hint));
+            }
             body => body.map_err(|error| cluster.to_cli_error(error))?,
         };
 
