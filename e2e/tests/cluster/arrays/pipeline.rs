@@ -10,7 +10,7 @@ use super::{expect_output, expect_success, stoa};
 async fn submit(cluster: &TestCluster, name: &str, input: &str, flag: &str) -> TestResult<()> {
     let root = cluster.root().display();
     let script = format!(
-        "cd {root} && i=$JOB_COMPLETION_INDEX && text=$(cat {input}-$i) && echo $text > {name}-$i"
+        "cd {root} && i=$JOB_COMPLETION_INDEX && text=$(cat {input}-$i) && echo $text | tee $STOA_SANDBOX/out > {name}-$i"
     );
     let args = ["run", name, "-d", flag, "--", "sh", "-c", &script];
     cluster.stoa(&args).await?.ok().map(drop)
@@ -50,6 +50,18 @@ fn one_item_blocks_only_itself_and_its_rerun_reaches_the_later_steps() {
         expect_success(&cluster, "job/score").await?;
         assert_eq!(fs::read_to_string(path("score-1"))?, "new\n");
         assert_eq!(fs::read_to_string(path("score-3"))?, "three\n");
+
+        // The redo fails, so the last step has only the result for the old input.
+        fs::remove_file(path("input-1"))?;
+        stoa(&cluster, "rerun align_1").await?;
+        for (line, words) in [
+            ("logs score --results", "no success: score_1"),
+            ("cp score:out fetched", "the rerun of score_1"),
+        ] {
+            let output = cluster.stoa(&Vec::from_iter(line.split(' '))).await?;
+            assert_eq!(output.code, Some(1), "{line}: {}", output.stderr);
+            assert!(output.stderr.contains(words), "{line}: {}", output.stderr);
+        }
         cluster.finish();
         Ok(())
     });
