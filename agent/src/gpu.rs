@@ -27,7 +27,7 @@ pub(crate) struct GpuDiscoveryInput {
     pub(crate) dir: PathBuf,
     /// The file names in that directory.
     pub(crate) names: BTreeSet<String>,
-    /// The NVIDIA driver's `information` file for each GPU.
+    /// The NVIDIA driver's `information` file for each GPU, in the order of their PCI addresses.
     pub(crate) information_files: Vec<String>,
     /// The CDI files. If two describe the same device, the later one wins.
     pub(crate) cdi_files: Vec<CdiSpec>,
@@ -36,12 +36,14 @@ pub(crate) struct GpuDiscoveryInput {
 /// A GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Gpu {
-    /// A name that is unique on this host, and stable while the host's hardware is unchanged.
+    /// A name that is unique on this host. NVIDIA's cards can swap theirs when the driver is loaded.
     pub(crate) name: String,
     /// Empty if the driver reports none.
     pub(crate) model: String,
     /// The GPU's ID for NVIDIA's tools: its UUID if known, otherwise its device number.
     nvidia_id: Option<NvidiaId>,
+    /// Its position among the host's NVIDIA cards by PCI address, if the driver reports it.
+    pci_position: Option<usize>,
     /// The device files that it needs in any case.
     devices: Vec<PathBuf>,
     /// What its CDI spec adds.
@@ -52,6 +54,13 @@ pub(crate) struct Gpu {
 enum NvidiaId {
     Uuid(String),
     Number(u32),
+}
+
+/// What only `nvidia-smi` knows of a card.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CardDetails {
+    pub(crate) memory_mebibytes: Option<u32>,
+    pub(crate) is_mig: bool,
 }
 
 /// What a container needs in order to use its devices.
@@ -69,17 +78,15 @@ pub(crate) struct DeviceEdits {
     pub(crate) hooks: Vec<DeviceHook>,
     /// Supplementary groups.
     pub(crate) groups: Vec<u32>,
+    /// The position by PCI address of each NVIDIA card that the agent itself has allocated.
+    pub(crate) nvidia_cards: Vec<Option<usize>>,
     /// The parts of a CDI spec that cannot be applied.
     pub(crate) unsupported: Vec<String>,
 }
 
 /// Returns the host's GPUs, sorted by name.
 pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
-    let reported: BTreeMap<u32, CardInformation> = input
-        .information_files
-        .iter()
-        .filter_map(|text| parse_information(text))
-        .collect();
+    let reported = reported_cards(input);
     let shared = SHARED_DEVICES
         .iter()
         .filter(|name| input.names.contains(**name));
@@ -91,11 +98,15 @@ pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
     let mut found: BTreeMap<PathBuf, Gpu> = numbers
         .map(|number| {
             let device_file = input.dir.join(format!("nvidia{number}"));
-            let CardInformation { uuid, model } =
-                reported.get(&number).cloned().unwrap_or_default();
+            let CardInformation {
+                uuid,
+                model,
+                pci_position,
+            } = reported.get(&number).cloned().unwrap_or_default();
             let gpu = Gpu {
                 name: format!("{NVIDIA}-{number}"),
                 model,
+                pci_position,
                 nvidia_id: Some(uuid.map_or(NvidiaId::Number(number), NvidiaId::Uuid)),
                 devices: [&[device_file.clone()][..], &shared].concat(),
                 of_spec: None,
@@ -111,6 +122,28 @@ pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
     let mut found: Vec<Gpu> = found.into_values().collect();
     found.sort_by(|one, other| one.name.cmp(&other.name));
     found
+}
+
+/// Returns the device files that the cards of NVIDIA's driver need, and that the host lacks. The
+/// driver creates none: the first program that uses a card does, which needs root.
+pub(crate) fn missing_device_files(input: &GpuDiscoveryInput) -> Vec<PathBuf> {
+    let reported = reported_cards(input);
+    if reported.is_empty() {
+        return Vec::new();
+    }
+    let own = reported.keys().map(|number| format!("nvidia{number}"));
+    own.chain(["nvidiactl", "nvidia-uvm"].map(str::to_owned))
+        .filter(|name| !input.names.contains(name))
+        .map(|name| input.dir.join(name))
+        .collect()
+}
+
+/// Returns the cards of NVIDIA's driver by their numbers.
+fn reported_cards(input: &GpuDiscoveryInput) -> BTreeMap<u32, CardInformation> {
+    let files = input.information_files.iter().enumerate();
+    files
+        .filter_map(|(pci_position, text)| parse_information(text, pci_position))
+        .collect()
 }
 
 /// Applies a CDI file's entries for individual GPUs.
@@ -149,10 +182,11 @@ fn apply_cdi_file(file: &CdiSpec, vendor: &str, found: &mut BTreeMap<PathBuf, Gp
 struct CardInformation {
     uuid: Option<String>,
     model: String,
+    pci_position: Option<usize>,
 }
 
 /// Parses `/proc/driver/nvidia/gpus/*/information`. Also returns the GPU's number.
-fn parse_information(text: &str) -> Option<(u32, CardInformation)> {
+fn parse_information(text: &str, pci_position: usize) -> Option<(u32, CardInformation)> {
     let value = |name: &str| {
         let mut lines = text.lines().filter_map(|line| line.split_once(':'));
         let found = lines.find(|(field, _)| field.trim() == name);
@@ -162,6 +196,7 @@ fn parse_information(text: &str) -> Option<(u32, CardInformation)> {
     let information = CardInformation {
         uuid: uuid.map(str::to_owned),
         model: value("Model").unwrap_or_default().to_owned(),
+        pci_position: Some(pci_position),
     };
     Some((value("Device Minor")?.parse().ok()?, information))
 }
@@ -175,24 +210,19 @@ pub(crate) fn edits_for(gpus: &[&Gpu]) -> DeviceEdits {
             edits.merge(of_spec);
         }
     }
-    let known: Vec<&NvidiaId> = gpus
-        .iter()
-        .filter_map(|gpu| gpu.nvidia_id.as_ref())
-        .collect();
-    if known.is_empty() {
-        return edits;
+    let ids = gpus.iter().filter_map(|gpu| gpu.nvidia_id.as_ref());
+    let ids = Vec::from_iter(ids.map(ToString::to_string));
+    if !ids.is_empty() {
+        let name = "NVIDIA_VISIBLE_DEVICES".to_owned();
+        edits.env.insert(name, ids.join(","));
     }
-    let names: Vec<String> = known.iter().map(ToString::to_string).collect();
-    let names = names.join(",");
-    // Set `CUDA_VISIBLE_DEVICES` only if every GPU has a UUID. CUDA numbers only the devices that a
-    // process can see, so inside a container the host's number would select a different GPU.
-    if known.iter().all(|known| matches!(known, NvidiaId::Uuid(_))) {
-        edits
-            .env
-            .insert("CUDA_VISIBLE_DEVICES".to_owned(), names.clone());
-    }
-    edits.env.insert("NVIDIA_VISIBLE_DEVICES".to_owned(), names);
     edits
+}
+
+/// Returns [`DeviceEdits::nvidia_cards`] for these GPUs.
+pub(crate) fn nvidia_cards(gpus: &[&Gpu]) -> Vec<Option<usize>> {
+    let of_nvidia = gpus.iter().filter(|gpu| gpu.nvidia_id.is_some());
+    of_nvidia.map(|gpu| gpu.pci_position).collect()
 }
 
 impl std::fmt::Display for NvidiaId {
@@ -213,17 +243,26 @@ impl Gpu {
             || self.name == format!("{NVIDIA}-{id}")
     }
 
-    /// Returns its memory, from the bytes of each UUID, or else from a word such as `80GB` in its model.
-    pub(crate) fn memory_bytes(&self, measured: &BTreeMap<String, i64>) -> Option<i64> {
-        let of_uuid = self
-            .nvidia_id
-            .as_ref()
-            .and_then(|id| measured.get(&id.to_string()));
+    pub(crate) fn uuid(&self) -> Option<&str> {
+        match &self.nvidia_id {
+            Some(NvidiaId::Uuid(uuid)) => Some(uuid),
+            Some(NvidiaId::Number(_)) | None => None,
+        }
+    }
+
+    /// Returns its UUID, or else its name.
+    pub(crate) fn id(&self) -> &str {
+        self.uuid().unwrap_or(&self.name)
+    }
+
+    /// Returns its memory, from `details` or else from a word such as `80GB` in its model.
+    pub(crate) fn memory_bytes(&self, details: CardDetails) -> Option<i64> {
+        // The driver keeps a few hundred MiB, and users ask for the size on the box. So round up.
+        let measured = details.memory_mebibytes.map(|size| size.div_ceil(1024));
         let mut words = self.model.split([' ', '-']);
-        let named = words.find_map(|word| word.strip_suffix("GB")?.parse::<u16>().ok());
-        of_uuid
-            .copied()
-            .or(named.map(|gibibytes| i64::from(gibibytes) << 30))
+        let named = words.find_map(|word| word.strip_suffix("GB")?.parse::<u32>().ok());
+        let gibibytes = measured.or(named)?;
+        Some(i64::from(gibibytes) << 30)
     }
 
     pub(crate) const fn has_spec(&self) -> bool {
@@ -239,6 +278,7 @@ impl DeviceEdits {
         add_missing(&mut self.hooks, &other.hooks);
         add_missing(&mut self.groups, &other.groups);
         add_missing(&mut self.unsupported, &other.unsupported);
+        self.nvidia_cards.extend(&other.nvidia_cards);
         self.env.extend(other.env.clone());
     }
 }
@@ -307,8 +347,27 @@ mod tests {
         ];
         let found = find(&signs);
         let given = edits_for(&found.iter().collect::<Vec<_>>());
-        for name in ["NVIDIA_VISIBLE_DEVICES", "CUDA_VISIBLE_DEVICES"] {
-            assert_eq!(given.env[name], "GPU-0aa,GPU-1aa");
+        assert_eq!(given.env["NVIDIA_VISIBLE_DEVICES"], "GPU-0aa,GPU-1aa");
+        assert_eq!(nvidia_cards(&[&found[0], &found[1]]), [Some(1), Some(0)]);
+    }
+
+    #[test]
+    fn cards_of_the_driver_need_their_device_files() {
+        let mut signs = input(&["nvidia0", "nvidiactl"]);
+        assert!(missing_device_files(&signs).is_empty());
+        signs.information_files = vec![information_file(0), information_file(1)];
+        let missing = ["/dev/nvidia1", "/dev/nvidia-uvm"].map(PathBuf::from);
+        assert_eq!(missing_device_files(&signs), missing);
+    }
+
+    #[test]
+    fn a_card_has_the_memory_with_which_it_is_sold() {
+        for (mebibytes, gibibytes) in [(81_559, 80), (24_564, 24), (40_960, 40)] {
+            let details = CardDetails {
+                memory_mebibytes: Some(mebibytes),
+                is_mig: false,
+            };
+            assert_eq!(Gpu::default().memory_bytes(details), Some(gibibytes << 30));
         }
     }
 

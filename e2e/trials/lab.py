@@ -24,12 +24,12 @@ AGENTS = {"h4": "10.0.0.4", "h5": "10.0.0.5"}
 USERS = {"ann": 20501, "bob": 20502}
 BROKEN = "GPU-h4-2"
 
-# Opening a card fails with "No such device" where it is allowed, because it has no driver.
+# Opening a card fails with "No such device" where it is allowed, because it has no driver. No user is in its group.
 FAKE_GPUS = """mkdir {name}.dev; mount -t tmpfs -o mode=755 none {name}.dev; mkdir {name}.dev/{{pts,shm}}; chmod 1777 {name}.dev/shm
     cp -a /dev/{{null,zero,full,random,urandom,tty,fd,stdin,stdout,stderr}} {name}.dev; mount --move {name}.dev /dev
-    mknod -m 666 /dev/nvidiactl c 195 255; mount -t tmpfs none /proc/driver
+    mknod -m 666 /dev/nvidiactl c 195 255; mknod -m 666 /dev/nvidia-uvm c 195 254; mount -t tmpfs none /proc/driver
     for n in {{0..7}}; do
-      mknod -m 666 /dev/nvidia$n c 195 $n; mkdir -p /proc/driver/nvidia/gpus/$n
+      mknod -m 660 /dev/nvidia$n c 195 $n; chgrp 44 /dev/nvidia$n; mkdir -p /proc/driver/nvidia/gpus/$n
       [ $n -lt 4 ] && model=A100-SXM4-80GB || model=L4-24GB
       printf 'Model: NVIDIA %s\\nGPU UUID: GPU-{name}-%s\\nDevice Minor: %s\\n' $model $n $n >/proc/driver/nvidia/gpus/$n/information
     done"""
@@ -155,13 +155,16 @@ def jobs_get_only_their_cards() -> None:
     check(re.fullmatch("[4-7]{3}", ann("stoa run --gres gpu:l4:3 --script <(cat)", OPEN_CARDS)), "wrong cards for a model")
     check(re.fullmatch("[0-3]", ann("stoa run --gpus 1 --gpu-memory 40Gi --script <(cat)", OPEN_CARDS)), "wrong card for a size")
     expect(sh("stoa run -- sh -c 'cat /dev/nvidia0 2>&1; echo \"[$CUDA_VISIBLE_DEVICES]\"' 2>/dev/null").split()[-2:], ["permitted", "[]"])
+    expect(ann("stoa run --gpus 2 --gpu-memory 80GB -- printenv CUDA_VISIBLE_DEVICES"), "0,1")
+    expect(ann("stoa run --gpus 2 -e CUDA_VISIBLE_DEVICES=1 -- printenv CUDA_VISIBLE_DEVICES"), "1")
+    check(re.fullmatch("[0-7]", ann("stoa run -n other --sandbox --gpus 1 --script <(cat)", OPEN_CARDS)), "a tenant cannot open its card")
     ann("stoa run absent -d --gpus h100:1 -- true")
     wait("the reason", lambda: "too few GPUs of the model h100" in ann("stoa why task/absent"))
     ann("stoa delete task absent")
 
     # Jobs for any card must not take those that others wait for.
     for model in ["a100:", "", "l4:"]:
-        ann(f"stoa run mix{model[:-1]} -d --array 1-12 --gpus {model}1 -- sh -c 'sleep 0.3; echo $CUDA_VISIBLE_DEVICES'")
+        ann(f"stoa run mix{model[:-1]} -d --array 1-12 --gpus {model}1 -- sh -c 'sleep 0.3; echo $NVIDIA_VISIBLE_DEVICES'")
     ann("stoa wait job/mixa100 job/mix job/mixl4 --for condition=Complete --timeout 3m")
     expect(len(re.findall(r"GPU-h\d-[0-3]", ann("stoa logs mixa100"))), 12)
     expect(len(re.findall(r"GPU-h\d-[4-7]", ann("stoa logs mixl4"))), 12)
@@ -169,7 +172,7 @@ def jobs_get_only_their_cards() -> None:
 
 def a_broken_card_is_avoided_and_named() -> None:
     # After its first failure, the card gets a run only while the host's other cards are in use. So those runs wait.
-    work = f"""[ "$CUDA_VISIBLE_DEVICES" = {BROKEN} ] && echo >>failures && exit 1
+    work = f"""[ "$NVIDIA_VISIBLE_DEVICES" = {BROKEN} ] && echo >>failures && exit 1
         until [ $(wc -l <failures) -ge 3 ]; do sleep 0.2; done; sleep 1"""
     ann("touch failures; stoa run sweep --array 1-100 --gpus 1 --restart on-failure:1 --script <(cat)", work)
     print("runs that failed on the broken card:", ann("stoa get job sweep -o 'jsonpath={.status.failed}'"))
@@ -183,7 +186,7 @@ def a_broken_card_is_avoided_and_named() -> None:
     ann("stoa run --array 1-30 --gpus 1 --script <(cat)", work)
 
     # A card that is disabled while it is in use takes no other card with it.
-    ann("stoa run holder -d --gpus 1 -- sh -c 'echo $STOA_AGENT ${CUDA_VISIBLE_DEVICES##*-} >held; sleep 600'")
+    ann("stoa run holder -d --gpus 1 -- sh -c 'echo $STOA_AGENT ${NVIDIA_VISIBLE_DEVICES##*-} >held; sleep 600'")
     wait("a card in use", lambda: user("ann", "cat held").stdout)
     card = "{} --gpu nvidia.com-{}".format(*ann("cat held").split())
     sh(f"stoa cordon {card}")

@@ -137,7 +137,7 @@ impl DevicePlugins {
                 .await
                 .ok()
                 .flatten();
-            gpus.measure().await;
+            gpus.query_details().await;
             has_had_gpus |= found > Some(0);
             let count = if has_had_gpus { found } else { None };
             let has_cards = !gpus.cards().is_empty();

@@ -1,13 +1,14 @@
 //! GPU discovery and allocation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use std::{fs, io};
 
 use manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, GPU_FAILING};
-use manifests::kinds::gpu::{GpuCard, GpuDemand};
+use manifests::kinds::gpu::{GpuCard, GpuDemand, GpuHealth};
 use manifests::{codec, decode};
 use network::edge::problem::ProblemCondition;
 use runtime::edge::files::data_dir::AgentDataDir;
@@ -16,17 +17,27 @@ use runtime::edge::files::run::RunDir;
 use runtime::edge::files::write_atomic;
 use runtime::rootfs::MountSource;
 use runtime::{RunExit, RunId};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::device_records::DeviceRecords;
-use super::gpu_memory;
+use super::nvidia_smi;
 use crate::gpu::cdi::{CdiSpec, cdi_edits};
 use crate::gpu::health::GpuHistory;
-use crate::gpu::{DeviceEdits, Gpu, GpuDiscoveryInput, edits_for, find};
+use crate::gpu::{
+    CardDetails, DeviceEdits, Gpu, GpuDiscoveryInput, edits_for, find, missing_device_files,
+    nvidia_cards,
+};
 
 /// The file in the data directory that has the failures of each card, and the disabled ones.
 const HISTORY_FILE: &str = "gpu-health.json";
+
+/// How long an answer of `nvidia-smi` holds. An administrator can change a card's MIG mode at any time.
+const DETAILS_LIFETIME: Duration = Duration::from_mins(1);
+
+/// The time after which a failed `nvidia-smi` is asked again.
+const DETAILS_RETRY: Duration = Duration::from_secs(5);
 
 const NO_SPEC: &str = "no valid CDI spec describes a GPU, so containers do not get its driver; run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
 
@@ -53,16 +64,20 @@ impl Default for GpuSearchPaths {
 
 /// Discovers this host's GPUs.
 pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
+    find(&read_host(paths))
+}
+
+fn read_host(paths: &GpuSearchPaths) -> GpuDiscoveryInput {
     let cards = list_dir(&paths.cards).into_iter();
     let cards = cards.filter_map(|card| fs::read_to_string(card.join("information")).ok());
     let names = list_dir(&paths.devices).into_iter();
     let names = names.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
-    find(&GpuDiscoveryInput {
+    GpuDiscoveryInput {
         dir: paths.devices.clone(),
         names: names.collect(),
         information_files: cards.collect(),
         cdi_files: read_cdi_files(paths),
-    })
+    }
 }
 
 /// Reads the host's valid CDI specs.
@@ -114,8 +129,6 @@ pub(super) fn edits_for_ids(paths: &GpuSearchPaths, ids: &str) -> DeviceEdits {
         let by_file = || edits_for(&Vec::from_iter(all.iter().filter(|gpu| gpu.has_id(id))));
         edits.merge(&cdi_edits(&specs, &format!("nvidia.com/gpu={id}")).unwrap_or_else(by_file));
     }
-    // It would name only the last one.
-    edits.env.remove("CUDA_VISIBLE_DEVICES");
     edits
 }
 
@@ -166,6 +179,7 @@ pub(crate) struct GpuAllocator {
     spec_marker: PathBuf,
     records: DeviceRecords,
     state: Mutex<GpuState>,
+    first_query: OnceCell<()>,
     /// Signals that [`Self::cards`] has changed.
     pub(super) has_changed: Notify,
     pub(crate) condition: ProblemCondition,
@@ -176,11 +190,34 @@ pub(crate) struct GpuAllocator {
 struct GpuState {
     /// As of the last discovery.
     found: Vec<Gpu>,
-    /// The bytes of each UUID.
-    memory: BTreeMap<String, i64>,
-    /// The names of the cards for which `memory` was read.
-    measured: Vec<String>,
+    /// The last answer of `nvidia-smi` for each UUID.
+    details: BTreeMap<String, CardDetails>,
+    /// Until when the tool is not asked again.
+    next_query: Option<Instant>,
     history: GpuHistory,
+}
+
+impl GpuState {
+    fn set_found(&mut self, found: Vec<Gpu>) {
+        if found != self.found {
+            self.next_query = None;
+        }
+        for gpu in &found {
+            if let Some(uuid) = gpu.uuid() {
+                self.history.identify(&gpu.name, uuid);
+            }
+        }
+        self.found = found;
+    }
+
+    /// Replaces the names of cards with their UUIDs.
+    fn ids<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
+        let id = |name: &String| {
+            let gpu = self.found.iter().find(|gpu| gpu.name == *name);
+            gpu.map_or(name.as_str(), Gpu::id).to_owned()
+        };
+        names.into_iter().map(id).collect()
+    }
 }
 
 impl GpuAllocator {
@@ -195,11 +232,11 @@ impl GpuAllocator {
     ) -> io::Result<Self> {
         let dir = data_dir.root().join("gpus");
         let history = fs::read(data_dir.root().join(HISTORY_FILE)).unwrap_or_default();
-        let state = GpuState {
-            found: discover(paths),
+        let mut state = GpuState {
             history: codec::from_slice(&history).unwrap_or_default(),
             ..GpuState::default()
         };
+        state.set_found(discover(paths));
         Ok(Self {
             paths: paths.clone(),
             is_detecting,
@@ -207,6 +244,7 @@ impl GpuAllocator {
             records: DeviceRecords::open(Arc::clone(&data_dir), dir)?,
             data_dir,
             state: Mutex::new(state),
+            first_query: OnceCell::new(),
             has_changed: Notify::new(),
             condition: ProblemCondition::new(GPU_DRIVER_UNAVAILABLE),
             failing: ProblemCondition::new(GPU_FAILING),
@@ -215,29 +253,50 @@ impl GpuAllocator {
 
     /// Updates the condition, and returns the number of GPUs to offer if that is detected. Blocks.
     pub(crate) fn reconcile(&self) -> Option<usize> {
-        let all = discover(&self.paths);
+        let host = read_host(&self.paths);
+        let all = find(&host);
         if all.iter().any(Gpu::has_spec) && !self.spec_marker.exists() {
             let _repeated_next_time = fs::write(&self.spec_marker, "");
         }
-        self.condition.set(if all.iter().all(Gpu::has_spec) {
+        let missing = missing_device_files(&host);
+        self.condition.set(if let Some(file) = missing.first() {
+            let message = format!(
+                "NVIDIA's driver is loaded, but {} is missing, so no job can use its cards; run `nvidia-smi && nvidia-modprobe -u -c 0` as root, now and at each boot",
+                file.display()
+            );
+            Some(("DeviceFilesMissing", message))
+        } else if all.iter().all(Gpu::has_spec) {
             edits_problem(&edits_for(&Vec::from_iter(&all))).map(|it| ("SpecUnusable", it))
         } else {
             let invalid = parse_cdi_files(&self.paths).find_map(Result::err);
             Some(invalid.map_or_else(|| ("NoSpec", NO_SPEC.to_owned()), |it| ("SpecInvalid", it)))
         });
         let count = all.len();
-        self.state().found = all;
+        self.state().set_found(all);
         self.is_detecting.then_some(count)
     }
 
-    /// Reads the memory of the cards, unless they are those of the last time.
-    pub(super) async fn measure(&self) {
-        let names = Vec::from_iter(self.state().found.iter().map(|gpu| gpu.name.clone()));
-        if names != self.state().measured {
-            let memory = gpu_memory::query().await;
-            let mut state = self.state();
-            (state.memory, state.measured) = (memory, names);
+    /// Asks `nvidia-smi` for the cards' details, if that is due. After a failure, the earlier ones stay.
+    pub(super) async fn query_details(&self) {
+        let has_cards = self.state().found.iter().any(|gpu| gpu.uuid().is_some());
+        let next_query = self.state().next_query;
+        if !has_cards || next_query.is_some_and(|due| Instant::now() < due) {
+            return;
         }
+        let details = nvidia_smi::query().await;
+        let pause = if details.is_empty() {
+            DETAILS_RETRY
+        } else {
+            DETAILS_LIFETIME
+        };
+        let mut state = self.state();
+        state.details.extend(details);
+        state.next_query = Some(Instant::now() + pause);
+    }
+
+    /// Waits until `nvidia-smi` has been asked once. Before that, a card in MIG mode looks whole.
+    pub(crate) async fn ensure_queried(&self) {
+        self.first_query.get_or_init(|| self.query_details()).await;
     }
 
     /// Returns the device files of all GPUs.
@@ -256,13 +315,21 @@ impl GpuAllocator {
     fn describe(&self, state: &GpuState, gpus: &[Gpu]) -> Vec<GpuCard> {
         let cards = gpus.iter().map(|gpu| {
             let alike = gpus.iter().filter(|other| other.model == gpu.model);
-            let alike = Vec::from_iter(alike.map(|other| other.name.as_str()));
-            let (health, failed_runs) = state.history.of(&gpu.name, &alike, gpus.len() == 1);
+            let alike = Vec::from_iter(alike.map(Gpu::id));
+            let (health, failed_runs) = state.history.of(gpu.id(), &alike, gpus.len() == 1);
+            let details = state.details.get(gpu.id()).copied().unwrap_or_default();
             GpuCard {
                 name: gpu.name.clone(),
                 model: gpu.model.clone(),
-                memory_bytes: gpu.memory_bytes(&state.memory),
-                health,
+                uuid: gpu.uuid().map(str::to_owned),
+                memory_bytes: gpu.memory_bytes(details),
+                mig: details.is_mig,
+                // A job that got a card in MIG mode could use one of its instances at most.
+                health: if details.is_mig {
+                    GpuHealth::Disabled
+                } else {
+                    health
+                },
                 failed_runs,
                 task_uid: self
                     .records
@@ -275,7 +342,8 @@ impl GpuAllocator {
 
     /// Keeps new runs from these cards.
     pub(super) fn set_disabled(&self, names: &[String]) {
-        self.change_history(|history| history.set_disabled(names.iter().cloned().collect()));
+        let ids = self.state().ids(names);
+        self.change_history(|history| history.set_disabled(ids));
     }
 
     /// Allocates a run's GPUs, and returns what one container needs. Repeated calls use the same GPUs.
@@ -317,7 +385,10 @@ impl GpuAllocator {
                 self.spec_marker.display()
             ))
         } else {
-            Ok(edits_for(&own))
+            Ok(DeviceEdits {
+                nvidia_cards: nvidia_cards(&own),
+                ..edits_for(&own)
+            })
         }
     }
 
@@ -327,6 +398,7 @@ impl GpuAllocator {
         if own.is_empty() {
             return;
         }
+        let own = self.state().ids(&own);
         for end in command_exits(&self.data_dir.run(run)).unwrap_or_default() {
             self.change_history(|history| history.record(&own, &end));
         }
@@ -386,7 +458,7 @@ mod tests {
         ] {
             fs::create_dir_all(dir).unwrap();
         }
-        for name in ["nvidia0", "nvidia1", "nvidiactl"] {
+        for name in ["nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm"] {
             fs::write(places.devices.join(name), "").unwrap();
         }
         let card = "GPU UUID: GPU-x\nDevice Minor: 0\n";
@@ -449,7 +521,7 @@ mod tests {
         let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
         let [one, two, three] = ["one", "two", "three"].map(|uid| run(&data_dir, uid));
         let first = gpus.allocate(&one, &whole(1)).unwrap();
-        assert_eq!(first.env["CUDA_VISIBLE_DEVICES"], "GPU-x");
+        assert_eq!(first.env["NVIDIA_VISIBLE_DEVICES"], "GPU-x");
         assert_eq!(first.env["A"], "b");
         assert_eq!(gpus.allocate(&one, &whole(1)).unwrap(), first);
         assert!(gpus.allocate(&two, &whole(2)).is_err());
@@ -471,6 +543,38 @@ mod tests {
         data_dir.run(&three).write_exit(&end).unwrap();
         GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
         assert!(list_dir(&data_dir.root().join("gpus")).is_empty());
+    }
+
+    #[test]
+    fn a_disabled_card_stays_disabled_under_another_number() {
+        let root = tempfile::tempdir().unwrap();
+        let places = fake_host(root.path());
+        let data_dir = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
+        let open = || GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
+        open().set_disabled(&["GPU-x".to_owned()]);
+
+        let card = "GPU UUID: GPU-x\nDevice Minor: 1\n";
+        fs::write(places.cards.join("0000:01/information"), card).unwrap();
+        let health = Vec::from_iter(open().cards().iter().map(|card| card.health));
+        assert_eq!(health, [GpuHealth::Healthy, GpuHealth::Disabled]);
+    }
+
+    #[test]
+    fn a_card_in_mig_mode_goes_to_no_run() {
+        let root = tempfile::tempdir().unwrap();
+        let places = fake_host(root.path());
+        let data_dir = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
+        let details = CardDetails {
+            memory_mebibytes: None,
+            is_mig: true,
+        };
+        gpus.state().details.insert("GPU-x".to_owned(), details);
+
+        let given = gpus.allocate(&run(&data_dir, "one"), &whole(1)).unwrap();
+        assert_eq!(given.env["NVIDIA_VISIBLE_DEVICES"], "1");
+        assert!(gpus.allocate(&run(&data_dir, "two"), &whole(1)).is_err());
+        assert!(!gpus.cards()[0].is_allocatable());
     }
 
     #[test]

@@ -12,7 +12,7 @@ const FAILURES_MIN: u32 = 3;
 /// The same for the only card of a host, where nothing tells a broken card from a broken program.
 const FAILURES_ALONE_MIN: u32 = 10;
 
-/// The records of a host's cards, by name. A card without failures needs none.
+/// The records of a host's cards, by UUID or else by name. A card without failures needs none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct GpuHistory {
@@ -54,6 +54,16 @@ impl GpuHistory {
         for name in cards {
             let streak = self.failures.entry(name.clone()).or_default();
             streak.runs = streak.runs.saturating_add(1);
+        }
+    }
+
+    /// Moves what was recorded under a card's name to its UUID. The driver may report that only later.
+    pub(crate) fn identify(&mut self, name: &str, uuid: &str) {
+        if let Some(streak) = self.failures.remove(name) {
+            self.failures.insert(uuid.to_owned(), streak);
+        }
+        if self.disabled.remove(name) {
+            self.disabled.insert(uuid.to_owned());
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// Names of agents
     #[arg(required = true, value_name = "AGENT")]
     agents: Vec<String>,
-    /// Only this GPU of the agent, as `stoa top gpus` names it; may be repeated
+    /// Only this GPU of the agent, by its UUID or its name in `stoa top gpus`; may be repeated
     #[arg(long = "gpu", value_name = "NAME")]
     gpus: Vec<String>,
     #[command(flatten)]
@@ -74,15 +74,21 @@ async fn set_gpus(
     let agent: Agent = decode(&cluster.fetch(CliRequest::get(target.path())).await?)?;
     let cards = agent.gpu_cards();
     let mut disabled = agent.spec.disabled_gpus;
-    let is_known =
-        |name: &String| disabled.contains(name) || cards.iter().any(|card| card.name == *name);
-    if let Some(unknown) = names.iter().find(|name| !is_known(name)) {
-        let error = CliError::usage(format!("{} has no GPU {unknown}", target.label()));
-        return Err(error.hint("`stoa top gpus` lists their names"));
-    }
-    disabled.retain(|name| !names.contains(name));
-    if is_disabled {
-        disabled.extend_from_slice(names);
+    for name in names {
+        let Some(card) = cards.iter().find(|card| card.is_called(name)) else {
+            // A card that has been removed from the host can still be listed.
+            if !disabled.contains(name) {
+                let error = CliError::usage(format!("{} has no GPU {name}", target.label()));
+                return Err(error.hint("`stoa top gpus` lists their names"));
+            }
+            disabled.retain(|listed| is_disabled || listed != name);
+            continue;
+        };
+        disabled.retain(|listed| !card.is_called(listed));
+        if is_disabled {
+            // The cards can swap their names at the next boot, so store the UUID.
+            disabled.push(card.id().to_owned());
+        }
     }
     let patch = json!({"spec": {"disabledGpus": Some(disabled).filter(|all| !all.is_empty())}});
     cluster

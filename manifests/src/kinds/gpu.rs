@@ -18,12 +18,18 @@ pub const FREE_GPUS_COLUMN: &str = "Free GPUs";
 pub struct GpuCard {
     /// Its name on this host, e.g. `nvidia.com-0`.
     pub name: String,
+    /// Its UUID, if the driver reports one. Unlike the name, it stays when the cards are numbered again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uuid: Option<String>,
     /// Its model, if the driver reports one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub model: String,
-    /// Its memory, if `nvidia-smi` or the model's name has it.
+    /// Its memory in whole GiB, if `nvidia-smi` or the model's name has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<i64>,
+    /// Whether it is in MIG mode. Only a device plugin can offer its instances.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mig: bool,
     /// Whether it gets runs, and whether they succeed.
     pub health: GpuHealth,
     /// How many runs in a row have failed on it.
@@ -41,11 +47,23 @@ pub enum GpuHealth {
     Healthy,
     /// Runs keep failing on it. It still gets runs if no other is free.
     Failing,
-    /// It is in the Agent's `spec.disabledGpus`.
+    /// It is in the Agent's `spec.disabledGpus`, or in MIG mode.
     Disabled,
 }
 
 impl GpuCard {
+    /// Returns its UUID, or else its name.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.uuid.as_ref().unwrap_or(&self.name)
+    }
+
+    /// Whether this is its name or its UUID.
+    #[must_use]
+    pub fn is_called(&self, name: &str) -> bool {
+        self.name == name || self.id() == name
+    }
+
     /// Whether a new run can get it.
     #[must_use]
     pub fn is_free(&self) -> bool {

@@ -1,5 +1,10 @@
 //! Gives containers their GPUs and the devices of plugins.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
 use manifests::kinds::gpu::GpuDemand;
 use manifests::resources::GPUS;
 use runtime::container_spec::{PreparedResources, RunContainers};
@@ -8,6 +13,7 @@ use runtime::{RunId, RunSpec};
 use super::RunPreparer;
 use crate::device_plugin::run_share;
 use crate::edge::gpu::{GpuRequest, GpuSearchPaths, edits_for_ids, edits_problem};
+use crate::gpu::DeviceEdits;
 
 /// The runtime handler whose containers must get NVIDIA's driver.
 pub(super) const NVIDIA_HANDLER: &str = "nvidia";
@@ -49,7 +55,8 @@ impl RunPreparer {
             .device_plugins
             .allocate(id, run, &first.spec.name)
             .await?;
-        if !self.device_plugins.provides(GPUS) {
+        if !self.device_plugins.provides(GPUS) && !request.share.is_empty() {
+            self.gpus.ensure_queried().await;
             given.merge(&self.gpus.allocate(id, &request)?);
         }
         // An exporter or a device plugin requests no GPU. If it is privileged, it has their files anyway.
@@ -70,11 +77,31 @@ impl RunPreparer {
         for env in resources.env.values_mut() {
             env.extend(given.env.clone());
         }
+        resources.device_groups = gpu_groups(&given, &spec.host_gpus);
+        // On the host, the group of another kind of device, such as `disk`, would open all of its kind.
+        if request.has_image {
+            resources.device_groups.extend(given.groups);
+        }
+        resources.nvidia_cards = given.nvidia_cards;
         resources.devices = given.devices;
         resources.device_files = given.files;
         resources.mounts = given.mounts;
         resources.device_hooks = given.hooks;
-        resources.device_groups = given.groups;
         Ok(())
     }
+}
+
+/// Returns the groups that a user needs in order to open the given GPUs, such as `render` for AMD's.
+fn gpu_groups(given: &DeviceEdits, host_gpus: &[PathBuf]) -> Vec<u32> {
+    const WRITABLE_BY_ALL: u32 = 0o002;
+
+    let renamed = given.files.iter().map(|file| &file.path);
+    let groups: BTreeSet<u32> = (given.devices.iter().chain(renamed))
+        .filter(|path| host_gpus.contains(path))
+        .filter_map(|path| fs::metadata(path).ok())
+        // Root's group would open much more than the device.
+        .filter(|file| file.mode() & WRITABLE_BY_ALL == 0 && file.gid() != 0)
+        .map(|file| file.gid())
+        .collect();
+    Vec::from_iter(groups)
 }

@@ -28,6 +28,7 @@ pub(super) async fn print(cluster: &ClusterConnection) -> CliResult {
     ]);
     for ListedGpu { agent, free, card } in cards {
         let unknown = || "<unknown>".to_owned();
+        let mig_note = if card.mig { " (MIG)" } else { "" };
         grid.add_row(vec![
             agent,
             card.name,
@@ -37,7 +38,7 @@ pub(super) async fn print(cluster: &ClusterConnection) -> CliResult {
             card.memory_bytes
                 .map_or_else(unknown, |bytes| format_size(bytes.unsigned_abs())),
             if free { "yes" } else { "no" }.to_owned(),
-            format!("{:?}", card.health),
+            format!("{:?}{mig_note}", card.health),
             card.failed_runs.to_string(),
         ]);
     }
