@@ -103,6 +103,7 @@ pub use engine::launch_review::{LaunchReviewer, ScoreRequest, ScoreSource};
 pub use heartbeats::Heartbeats;
 pub use leader_contact::LeaderContact;
 pub use members::quorum::{MemberVote, VoterCount};
+pub use members::{ListedSplit, SplitDecision};
 pub use memory_server::{MemoryApiServer, MemoryRestoreWrite};
 pub use migrations::directory::{DataVersionError, check_data_dir};
 pub use reconcilers::MemoryReconcilers;
@@ -112,4 +113,4 @@ pub use service::{
     ApiLimits, AuditOptions, ConsoleOptions, Handle, Options, ServerBootstrap, ServerLeadership,
     ServerRunError, ServerStartError, Service, default_pod_network,
 };
-pub use store::KeyChange;
+pub use store::{KeyChange, SplitSide};

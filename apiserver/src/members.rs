@@ -3,17 +3,46 @@
 pub(crate) mod quorum;
 
 use objects::status::{GroupResource, StatusError};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use store::{RaftMember, RaftRole};
+use store::{RaftMember, RaftRole, SplitSide, UndecidedSplit};
 
 const BEHIND: &str = "Behind";
 
-/// `GET /apis/stoa.dev/v1/members`.
+/// The body of `POST /apis/stoa.dev/v1/splits`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SplitDecision {
+    /// The side to keep. The server must be on it.
+    pub keep: SplitSide,
+}
+
+/// An entry of a member list's `splits`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ListedSplit {
+    /// The responding server.
+    server: String,
+    side: SplitSide,
+    /// The side that accepts writes.
+    writer: SplitSide,
+    /// What has happened, and what to do.
+    pub message: String,
+}
+
+/// `GET /apis/stoa.dev/v1/members`, as this server sees it.
 #[must_use]
-pub(crate) fn list(members: &[RaftMember]) -> Value {
+pub(crate) fn list(members: &[RaftMember], server: &str, splits: &[UndecidedSplit]) -> Value {
     let items: Vec<Value> = members.iter().map(member).collect();
-    json!({"kind": "MemberList", "apiVersion": "stoa.dev/v1", "metadata": {}, "items": items})
+    let splits = splits.iter().map(|split| ListedSplit {
+        server: server.to_owned(),
+        side: split.side,
+        writer: split.writer,
+        message: split.to_string(),
+    });
+    json!({
+        "kind": "MemberList", "apiVersion": "stoa.dev/v1", "metadata": {}, "items": items,
+        "splits": Vec::from_iter(splits),
+    })
 }
 
 fn member(member: &RaftMember) -> Value {

@@ -7,6 +7,8 @@
 
 #[path = "cli/apply.rs"]
 mod apply;
+#[path = "cli/credentials.rs"]
+mod credentials;
 #[path = "cli/destructive.rs"]
 mod destructive;
 #[path = "cli/ends.rs"]
@@ -79,6 +81,7 @@ const COMMANDS: &[&str] = &[
     "member remove",
     "member transfer",
     "member recover",
+    "member resolve",
     "snapshot",
     "snapshot save",
     "snapshot verify",
@@ -481,7 +484,7 @@ const SESSION_STEPS: &[(&str, i32, &str)] = &[
     ("uncordon a1", 0, "uncordoned"),
     ("drain nobody", 3, "not found"),
     (
-        "drain a1 --reason disk --deadline 1s --timeout 1m",
+        "drain a1 --force --reason disk --deadline 1s --timeout 1m",
         0,
         "drained",
     ),
@@ -491,7 +494,12 @@ const SESSION_STEPS: &[(&str, i32, &str)] = &[
     ("snapshot save s.stoa", 1, "--overwrite"),
     ("snapshot save s.stoa --overwrite", 0, "saved: revision"),
     ("snapshot verify s.stoa", 0, "is valid: revision"),
-    ("snapshot export s.stoa -n default", 0, "kind: Namespace"),
+    ("snapshot export s.stoa -n default", 1, "lacks: results/"),
+    (
+        "snapshot export s.stoa -n default --exclude results,secrets",
+        0,
+        "kind: Namespace",
+    ),
     ("snapshot export s.stoa -n none", 1, "has no namespace"),
     ("snapshot verify o.yaml", 1, "is not a valid snapshot"),
     (

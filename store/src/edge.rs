@@ -53,6 +53,7 @@ mod member_list;
 pub(crate) mod membership_check;
 pub(crate) mod metrics;
 mod names;
+mod split_records;
 
 mod data_dir;
 pub(crate) mod files;

@@ -74,6 +74,9 @@ pub enum TxnError {
         /// The names of the unreachable members.
         unreachable: Vec<String>,
     },
+    /// Only the other side of a split may write. Nothing was written.
+    #[error("this server refuses writes: {0}")]
+    Split(String),
 }
 
 /// Formats the unreachable members. The list can be empty: after a partition heals, all respond

@@ -32,7 +32,7 @@ pub(crate) struct HealthInputs {
     pub(crate) partition: Option<String>,
     pub(crate) applied: u64,
     pub(crate) committed: u64,
-    /// How the replicas differ.
+    /// How the replicas differ, or why this side of a split refuses writes.
     pub(crate) divergence: Option<String>,
     pub(crate) log_space_exhausted: bool,
     /// How long the present write to the log has lasted.

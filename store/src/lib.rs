@@ -44,6 +44,7 @@ mod leader_choice;
 mod memory;
 mod progress;
 mod reach;
+mod split;
 
 mod archive;
 mod wal;
@@ -73,4 +74,5 @@ pub use member::{NewMember, RaftLeadership, RaftMember, RaftRole, Reachability, 
 pub use membership_refusal::{MembershipRefusal, VoterShortfall};
 pub use memory::MemoryStore;
 pub use snapshot::StoreView;
+pub use split::{ResolveError, SplitSide, UndecidedSplit};
 pub use txn::{Txn, TxnGuard, TxnOp, TxnOutcome};

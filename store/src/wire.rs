@@ -19,6 +19,7 @@ use crate::leader_choice::LeadershipObstacles;
 use crate::member::{NewMember, RaftNode, ReplicaStatus};
 use crate::progress::DurablePoint;
 use crate::raft::{LogId, Types, Vote};
+use crate::split::Split;
 use crate::txn::TxnOutcome;
 
 /// The first message on every connection.
@@ -53,8 +54,10 @@ pub(crate) enum PeerRequest {
     Marks,
     /// A one-way notice from the leader.
     Stored(LeaderStoredNotice),
-    /// Checks whether the sender is still a member of its cluster.
+    /// `Check` without splits, which 0.5.0 sends and understands.
     Standing(MembershipClaim, Option<ProcessNonce>),
+    /// Checks whether the sender is still a member of its cluster, and exchanges records of splits.
+    Check(MembershipClaim, ProcessNonce, Vec<Split>),
 }
 
 /// A random number that a replica draws at each start. It distinguishes a copy from its original.
@@ -78,6 +81,17 @@ pub(crate) struct MembershipClaim {
 
 /// Another replica's response to that claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MembershipReply {
+    /// The responding replica's cluster.
+    pub(crate) cluster_id: u128,
+    pub(crate) status: MembershipStatus,
+    /// What the claimant is known to have had on disk.
+    pub(crate) had: DurablePoint,
+    pub(crate) splits: Vec<Split>,
+}
+
+/// Whether the claimant is a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MembershipStatus {
     /// It is a member, or not known to be otherwise.
     Member,
@@ -86,7 +100,8 @@ pub(crate) enum MembershipStatus {
         /// `host:port` of the responding replica's API.
         api_addr: String,
     },
-    /// Its cluster was abandoned, and this one was recovered from another member's data.
+    /// Its cluster was abandoned, and this one was recovered from another member's data. Only a
+    /// response to `Standing` says so.
     Superseded {
         cluster_id: u128,
         /// `host:port` of the responding replica's API.
@@ -166,6 +181,7 @@ pub(crate) enum PeerResponse {
     Marks(Vec<DigestSample>),
     /// Also has what the claimant is known to have had on disk.
     Standing(MembershipStatus, Option<DurablePoint>),
+    Checked(MembershipReply),
 }
 
 /// What a replica adds to its status.

@@ -234,6 +234,7 @@ impl From<TxnError> for StatusError {
             | TxnError::LowSpace
             | TxnError::Diverged(_)
             | TxnError::Left(_)
+            | TxnError::Split(_)
             | TxnError::CutOff { .. } => Self::unavailable(text),
             TxnError::Timeout => Self::timeout(text),
             TxnError::TooLarge { .. } => Self::too_large(text),

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use objects::status::{GroupResource, StatusError};
-use objects::user::User;
+use objects::user::{AGENTS, User};
 use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
@@ -237,6 +237,12 @@ async fn authenticate_and_dispatch(
     };
     if tracing::enabled!(target: "audit", tracing::Level::DEBUG) {
         summary.user = user.as_ref().map(|user| user.name.clone());
+    }
+    // An agent would stop the runs that this side of a split does not know, and could report nothing.
+    if let Some(refusal) = context.store().split_refusal()
+        && user.as_ref().is_some_and(|user| user.is_in(AGENTS))
+    {
+        return response::failure(&refusal.into());
     }
     let request = Request::from_parts(head, body);
     let is_exempt = request.extensions().get::<RateLimitExemption>().is_some();

@@ -154,6 +154,7 @@ fn commit_failure(error: TxnError) -> StatusError {
         | TxnError::UnknownMember(_)
         | TxnError::Membership(_)
         | TxnError::LowSpace
+        | TxnError::Split(_)
         | TxnError::CutOff { .. } => error.into(),
     }
 }

@@ -19,7 +19,7 @@ const SELF_RESOURCES: [&str; 4] = [
 ];
 
 /// Stoa's own endpoints, which discovery does not list.
-const EXTRAS: [(&str, &str); 34] = [
+const EXTRAS: [(&str, &str); 35] = [
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/exec"),
     ("POST", "/apis/stoa.dev/v1/namespaces/b/tasks/x/attach"),
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/portforward"),
@@ -49,6 +49,7 @@ const EXTRAS: [(&str, &str); 34] = [
     ("GET", "/apis/stoa.dev/v1/members"),
     ("POST", "/apis/stoa.dev/v1/members/a/promote"),
     ("DELETE", "/apis/stoa.dev/v1/members/a"),
+    ("POST", "/apis/stoa.dev/v1/splits"),
     // A namespaced path to a cluster-scoped resource.
     ("GET", "/apis/stoa.dev/v1/namespaces/a/members"),
     ("DELETE", "/apis/stoa.dev/v1/namespaces/a/members/a"),

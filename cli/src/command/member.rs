@@ -2,8 +2,8 @@
 
 mod recover;
 
-use apiserver::{MemberVote, VoterCount};
-use clap::Subcommand;
+use apiserver::{ListedSplit, MemberVote, SplitDecision, SplitSide, VoterCount};
+use clap::{Subcommand, ValueEnum};
 use client::ApiRequestError;
 use serde_json::{Value, json};
 
@@ -14,6 +14,7 @@ use crate::name::TargetName;
 use crate::output::{self, Grid, OutputFormat};
 
 const PATH: &str = "/apis/stoa.dev/v1/members";
+const SPLITS_PATH: &str = "/apis/stoa.dev/v1/splits";
 
 /// Flags of `member`.
 #[derive(Debug, clap::Args)]
@@ -43,6 +44,23 @@ enum MemberCommand {
     /// Create a new cluster from one server's data after a majority of the servers is permanently
     /// lost, or after the only server's disk went back
     Recover(recover::Args),
+    /// End a split after `member recover`. The servers of the other side stop permanently, and
+    /// leave their data on disk
+    Resolve {
+        /// The side to keep. Send the command to one of its servers
+        #[arg(long, value_name = "SIDE")]
+        keep: KeptSide,
+        #[command(flatten)]
+        connect: ConnectionFlags,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum KeptSide {
+    /// The cluster that `member recover` has made
+    Recovered,
+    /// The servers that it has left behind
+    Original,
 }
 
 #[derive(Debug, clap::Args)]
@@ -76,7 +94,20 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             send_and_report(&one, outer, CliRequest::delete(path, &json!({})), "removed").await
         }
         MemberCommand::Recover(args) => recover::run(args).await,
+        MemberCommand::Resolve { keep, connect } => resolve(keep, &connect.or(outer)).await,
     }
+}
+
+async fn resolve(side: KeptSide, connect: &ConnectionFlags) -> CliResult {
+    let keep = match side {
+        KeptSide::Recovered => SplitSide::Recovered,
+        KeptSide::Original => SplitSide::Original,
+    };
+    let request = CliRequest::post(SPLITS_PATH, &json!(SplitDecision { keep }));
+    send(connect, request).await?;
+    output::line(&format!(
+        "the {keep} side is kept; the other side's servers stop once they reach it"
+    ))
 }
 
 async fn send_and_report(
@@ -85,10 +116,15 @@ async fn send_and_report(
     request: CliRequest,
     done: &str,
 ) -> CliResult {
-    let cluster = member.connect.clone().or(outer).cluster().await?;
+    send(&member.connect.clone().or(outer), request).await?;
+    output::line(&format!("member/{} {done}", member.name))
+}
+
+async fn send(connect: &ConnectionFlags, request: CliRequest) -> CliResult {
+    let cluster = connect.cluster().await?;
     match cluster.send(request).await {
-        Ok(_) => output::line(&format!("member/{} {done}", member.name)),
-        // The leader has refused the change, and its message says what to do.
+        Ok(_) => Ok(()),
+        // The server has refused the change, and its message says what to do.
         Err(ApiRequestError::Status(status)) if status.code == 409 => Err(without_hint(&status)),
         Err(error) => Err(cluster.to_cli_error(error)),
     }
@@ -110,6 +146,7 @@ async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResul
             .try_for_each(|m| output::line(&cell(&m["name"]))),
         Some(OutputFormat::Wide) | None => {
             output::line(&grid(items).render())?;
+            let splits: Option<Vec<ListedSplit>> = decode(&members["splits"])?;
             let members: Vec<MemberVote> = decode(&members["items"])?;
             let voters = VoterCount::of(&members);
             // Scripts take every line of standard output for a member.
@@ -118,6 +155,8 @@ async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResul
             output::warn(&Vec::from_iter(
                 members.iter().filter_map(MemberVote::warning),
             ));
+            let splits = splits.into_iter().flatten();
+            output::warn(&Vec::from_iter(splits.map(|split| split.message)));
             Ok(())
         }
     }

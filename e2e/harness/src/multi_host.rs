@@ -20,6 +20,7 @@ mod partition;
 mod restore;
 mod rolling;
 mod services;
+mod split;
 pub mod systems;
 mod verify;
 
@@ -53,6 +54,8 @@ pub enum MultiHostScenario {
     FrozenServer,
     /// Lose two of three servers permanently, recover from the third, and join new servers to it
     LostMajority,
+    /// Recover from one server, and bring the other two back, behind a partition and without one
+    Split,
     /// Partition a server from the others, in both directions and in one
     Cut,
     /// Disconnect an agent; its restartable tasks move elsewhere, and it reconnects
@@ -131,6 +134,7 @@ impl MultiHostScenario {
             | Self::LostServer
             | Self::FrozenServer
             | Self::LostMajority
+            | Self::Split
             | Self::Cut
             | Self::LostAgent
             | Self::Borrowing
@@ -150,6 +154,7 @@ impl MultiHostScenario {
             Self::LostServer => Box::pin(lost_leader::run_lost(options)).await,
             Self::FrozenServer => Box::pin(lost_leader::run_frozen(options)).await,
             Self::LostMajority => Box::pin(lost_majority::run(options)).await,
+            Self::Split => Box::pin(split::run(options)).await,
             Self::Cut => Box::pin(partition::run(options)).await,
             Self::LostAgent => Box::pin(lost_agent::run(options)).await,
             Self::Borrowing => Box::pin(borrowing::run(options)).await,

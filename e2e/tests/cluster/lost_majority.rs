@@ -1,9 +1,10 @@
 //! After the permanent loss of two of three servers, one command recovers a cluster from the third.
-//! The others can join it, but not with their old data.
+//! The others return with a write that it lacks, and stop only when the administrator has decided.
 
 use std::time::Duration;
 
 use harness::command::{self, CommandOutput};
+use harness::problems::{self, ProblemState::Listed};
 use harness::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
 use kube::Api;
 use manifests::kinds::ResourcePool;
@@ -17,17 +18,18 @@ fn cluster_is_recovered_from_one_surviving_server() {
     host::run_test(async || {
         let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
         let client = cluster.client("s1").await?;
-        // With a follower down, every quorum includes s1. Otherwise it may respond before its own sync.
         cluster.wait_all_voters().await?;
-        let (follower, other) = match cluster.leader().await?.as_str() {
-            "s2" => ("s3", "s2"),
-            _ => ("s2", "s3"),
-        };
-        cluster.kill(follower).await?;
         for n in 0..20 {
             objects::create_pool(&client, &format!("pool-{n}"), 1.0).await?;
         }
-        for name in ["s1", other] {
+        // A server may respond before its own sync, but not stop before it.
+        cluster.stop("s1").await?;
+        let other = cluster.client("s2").await?;
+        wait::until("a write that s1 lacks", TIMEOUT, async || {
+            objects::create_pool(&other, "lacked", 1.0).await
+        })
+        .await?;
+        for name in ["s2", "s3"] {
             cluster.kill(name).await?;
         }
 
@@ -53,6 +55,13 @@ fn cluster_is_recovered_from_one_surviving_server() {
         for name in ["s2", "s3"] {
             cluster.restart(name)?;
         }
+        problems::expect(&client, "ClusterSplit", Listed).await?;
+        let kubeconfig = cluster.data_dir("s1").join("kubeconfig");
+        let kubeconfig = format!("--kubeconfig={}", kubeconfig.display());
+        let listed = stoa(&cluster, &["member", "list", &kubeconfig]).await?;
+        assert!(listed.stderr.contains("member resolve"), "{listed:?}");
+        let keep = ["member", "resolve", "--keep=recovered", &kubeconfig];
+        stoa(&cluster, &keep).await?.ok()?;
         for name in ["s2", "s3"] {
             check_exits_as_removed(&cluster, name).await?;
             assert_eq!(cluster.stop(name).await?, Some(REMOVED_EXIT_CODE), "{name}");
@@ -77,7 +86,7 @@ fn cluster_is_recovered_from_one_surviving_server() {
     });
 }
 
-/// Runs `stoa` while no server is running.
+/// Runs `stoa` without a kubeconfig.
 async fn stoa(cluster: &TestCluster, args: &[&str]) -> TestResult<CommandOutput> {
     let env = [("HOME", cluster.root().to_owned())];
     command::run(&host::stoa_binary()?, args, &env, cluster.root(), "").await

@@ -27,6 +27,7 @@ use crate::edge::peer_records::PeerRecords;
 use crate::edge::peers::{LinkPurpose, PeerAddresses, PeerDialer};
 use crate::edge::published::PublishedState;
 use crate::edge::queues::{LatestLeaderNotice, QueuedTxn, ReadIndex};
+use crate::edge::split_records::SplitRecords;
 use crate::edge::state::ValueMemoryPolicy;
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
@@ -60,6 +61,7 @@ pub(crate) struct ReplicaCore {
     /// The names of the first members. Empty if this replica joined later.
     pub(crate) founder_names: Vec<String>,
     pub(crate) has_cluster_mismatch: AtomicBool,
+    pub(crate) splits: SplitRecords,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) proposals: mpsc::Sender<QueuedTxn>,
@@ -245,13 +247,15 @@ impl ReplicaCore {
             let now = metrics.borrow_watched();
             now.cluster_committed.max(now.local_committed)
         };
+        let divergence = self.alarm.get().map(|difference| difference.to_string());
+        let split = self.splits.write_refusal();
         StoreHealth::from_inputs(&HealthInputs {
             stopped: self.stop_cause.get().map(|fault| fault.to_string()),
             has_leader: self.leadership.borrow().leader.is_some(),
             partition: self.partition_error().map(|cut_off| cut_off.to_string()),
             applied: self.published.progress().applied_next.saturating_sub(1),
             committed: committed.map_or(0, |at| at.index),
-            divergence: self.alarm.get().map(|difference| difference.to_string()),
+            divergence: divergence.or(split.map(|refusal| refusal.to_string())),
             log_space_exhausted: *self.space.borrow() == LogSpace::Exhausted,
             log_sync_pending: self.metrics.log_sync_pending(),
             clock: self.clock_agreement(),

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::command;
 use crate::edge::backup::Backup;
+use crate::edge::condition::unix_ms;
 use crate::edge::core::ReplicaCore;
 use crate::edge::gauges;
 use crate::edge::identity;
@@ -26,6 +27,7 @@ use crate::item::{NodeId, Revision};
 use crate::leader_choice::{ClockAgreement, ControllerState};
 use crate::member::{NewMember, RaftLeadership, RaftMember, Reachability, ReplicaStatus};
 use crate::snapshot::StoreView;
+use crate::split::{ResolveError, SplitSide, UndecidedSplit};
 use crate::txn::{Txn, TxnGuard, TxnOutcome};
 use crate::wire::{ForwardedTxn, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 
@@ -65,6 +67,9 @@ impl ReplicatedStore {
     /// An epoch guard also fails while this replica's clock is skewed, because the controllers that
     /// use it have then decided by a wrong time.
     pub async fn txn(&self, mut txn: Txn) -> Result<TxnOutcome, TxnError> {
+        if let Some(refusal) = self.split_refusal() {
+            return Err(refusal);
+        }
         let is_epoch = |guard: &TxnGuard| matches!(guard, TxnGuard::Epoch(_));
         if let Some(guard) = txn.guards.iter().position(is_epoch)
             && self.is_clock_skewed()
@@ -106,7 +111,9 @@ impl ReplicatedStore {
     /// A linearizable read point. Afterwards, `view()` shows at least everything that any replica
     /// acknowledged before this call. Returns the view's revision.
     pub async fn barrier(&self) -> Result<Revision, TxnError> {
-        self.core.barrier().await
+        // A server that has returned alone has no quorum, and the split is the cause.
+        let reached = self.core.barrier().await;
+        reached.map_err(|error| self.split_refusal().unwrap_or(error))
     }
 
     /// The latest state of this replica.
@@ -208,6 +215,25 @@ impl ReplicatedStore {
         self.core
             .has_cluster_mismatch
             .store(is_present, Ordering::Relaxed);
+    }
+
+    /// Returns the splits that wait for an administrator.
+    pub fn undecided_splits(&self) -> Vec<UndecidedSplit> {
+        self.core.splits.get().undecided()
+    }
+
+    /// Returns an error if only the other side of a split may write.
+    pub fn split_refusal(&self) -> Option<TxnError> {
+        self.core.splits.write_refusal()
+    }
+
+    /// Decides the splits for this replica's cluster, which must be the side `kept`. The replicas of
+    /// the other side stop permanently once they learn of it, and leave their data untouched.
+    pub fn resolve_splits(&self, kept: SplitSide) -> Result<(), ResolveError> {
+        let splits = &self.core.splits;
+        splits.update(|splits| splits.resolve(kept, unix_ms()))?;
+        tracing::info!(%kept, "an administrator has resolved the split");
+        Ok(())
     }
 
     /// Adds a replica as a learner under a fresh id, which it must be started with. If a voter has

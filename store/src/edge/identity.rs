@@ -16,7 +16,7 @@ const IDENTITY: &str = "identity";
 const FORMATION: &str = "formation";
 const PEERS: &str = "peers";
 const RESTORING: &str = "restoring";
-const FORMER: &str = "former";
+pub(crate) const FORMER: &str = "former";
 const PROVISIONAL: &str = "provisional";
 
 /// The low bits of a nonce are random. The others are the time at which it was drawn.
@@ -152,7 +152,7 @@ pub(crate) fn is_restoring(dir: &Path) -> bool {
 /// This replica's history before a recovery (`backup/recover.rs`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FormerClusters {
-    /// The predecessors of this cluster. Their members must stop.
+    /// The predecessors of this cluster.
     pub(crate) clusters: Vec<u128>,
     /// The sibling directory that holds the pre-recovery data.
     pub(crate) old_data_dir: String,

@@ -1,13 +1,14 @@
 //! Checks whether this replica is still a member of its cluster. It polls the others, because it is
 //! not notified.
 //!
-//! A removed member no longer hears from a leader, or was down when it was removed. And after a
-//! recovery from one member's data (`backup/recover.rs`), the members left behind may still be a
-//! majority of the old cluster, which would cause a split brain if they came back. A replica that
-//! is no longer a member stops permanently.
+//! A removed member no longer hears from a leader, or was down when it was removed. It stops
+//! permanently. So does a member that a recovery has left behind, unless it has entries that the
+//! recovered cluster lacks (`split.rs`).
 //!
-//! So does a copy of a running member, and a replica whose disk went back: it has forgotten votes
-//! and entries, as a wiped one has (decision 073). Its data stays untouched.
+//! A copy of a running member stops too, and so does a replica whose disk went back: it has forgotten
+//! votes and entries, as a wiped one has (decision 073). The data stays untouched.
+
+mod claims;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,23 +16,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use log_throttle::LogThrottle;
-use tokio::time::Instant;
 
 use crate::edge::core::ReplicaCore;
 use crate::edge::data_dir::io_error_at;
 use crate::edge::files;
-use crate::edge::identity::{self, FormerClusters, ReplicaIdentity};
+use crate::edge::identity::{self, ReplicaIdentity};
 use crate::edge::link::{LinkTarget, PeerLink};
 use crate::edge::options::PeerTls;
+use crate::edge::split_records::SplitRecords;
 use crate::error::{StartError, TxnError};
 use crate::faults::Faults;
 use crate::item::NodeId;
-use crate::member::RaftRole;
+use crate::member::RaftNode;
 use crate::progress::DurablePoint;
+use crate::split::{OriginalReplica, Split, SplitState};
+use crate::wal::WalState;
 use crate::wire::{
-    CandidateClaim, Founder, MembershipClaim, MembershipStatus, PeerRequest, PeerResponse,
-    ProcessNonce,
+    CandidateClaim, Founder, MembershipClaim, MembershipReply, MembershipStatus, ProcessNonce,
 };
 
 /// Interval between rounds. In each round, a replica sends one small request to every other member.
@@ -39,8 +40,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the check at startup. Only a peer that vanished silently uses it up.
 const STARTUP_TIMEOUT: Duration = Duration::from_millis(300);
-/// Timeout for the barrier that a replica runs before it declares another removed.
-const BARRIER_TIMEOUT: Duration = Duration::from_millis(700);
 /// This file keeps a replica that left its cluster from starting again.
 const LEFT_FILE: &str = "left";
 
@@ -69,6 +68,7 @@ pub(crate) async fn confirm(
     me: &ReplicaIdentity,
     process: ProcessNonce,
     founders: &[Founder],
+    splits: &SplitRecords,
     tls: &PeerTls,
     faults: &Faults,
 ) -> Result<DurablePoint, StartError> {
@@ -86,18 +86,25 @@ pub(crate) async fn confirm(
         })
     });
     let links: Vec<PeerLink> = links.collect();
-    let responses = join_all(
-        links
-            .iter()
-            .map(|link| query_status(link, claim, process, STARTUP_TIMEOUT)),
-    )
-    .await;
-    let mut statuses = responses.iter().flatten();
-    refuse_start(
-        dir,
-        statuses.find_map(|(status, _)| stop_reason(dir, claim, status)),
-    )?;
-    Ok(highest_point(&responses))
+    let replies = query_all(&links, claim, process, splits, STARTUP_TIMEOUT).await;
+    refuse_start(dir, stop_reason(dir, claim, &replies))?;
+    Ok(highest_point(&replies))
+}
+
+/// Judges the splits before Raft starts. Refuses a data directory whose side is given up.
+pub(crate) fn ensure_not_abandoned(
+    dir: &Path,
+    me: &RaftNode,
+    splits: &SplitRecords,
+    log: WalState,
+) -> Result<(), StartError> {
+    let replica = original_replica(log, None);
+    let abandoned = splits.update(|splits| {
+        let superseded = splits.judge(replica, &me.api_addr);
+        let split = superseded.as_ref().or(splits.lost())?;
+        Some(abandoned_reason(dir, splits.cluster_id, split))
+    });
+    refuse_start(dir, abandoned)
 }
 
 /// Refuses a data directory that has less than its replica once acknowledged.
@@ -136,17 +143,23 @@ fn known_peers(
 /// Checks periodically until this replica stops.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
     let mut links = BTreeMap::new();
-    let mut throttle = LogThrottle::default();
     let mut tick = tokio::time::interval(INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut is_first = true;
     while core.stop_cause.get().is_none() {
         tick.tick().await;
-        let reason = core.removal_reason(&mut links, &mut throttle, is_first);
-        if let Some(detail) = reason.await {
+        // A replica passes an administrator's decision on to its own side before it obeys.
+        let has_lost = core.splits.get().lost().is_some();
+        if let Some(detail) = core.removal_reason(&mut links).await {
             return core.leave(detail);
         }
-        is_first = false;
+        let abandoned = if has_lost {
+            core.splits.get().lost().cloned()
+        } else {
+            core.judge_splits().await
+        };
+        if let Some(split) = abandoned {
+            return core.leave(abandoned_reason(&core.data_dir, core.cluster_id, &split));
+        }
     }
 }
 
@@ -175,12 +188,7 @@ impl ReplicaCore {
     }
 
     /// Returns why this replica no longer belongs, if another one says so.
-    async fn removal_reason(
-        &self,
-        links: &mut BTreeMap<String, PeerLink>,
-        throttle: &mut LogThrottle<String>,
-        is_first: bool,
-    ) -> Option<String> {
+    async fn removal_reason(&self, links: &mut BTreeMap<String, PeerLink>) -> Option<String> {
         let membership = self.membership();
         let others = membership.nodes().filter(|(id, _)| **id != self.id);
         let others: BTreeMap<String, NodeId> = others
@@ -201,144 +209,63 @@ impl ReplicaCore {
             cluster_id: self.cluster_id,
             node_id: self.id,
         };
-        let responses = join_all(
-            links
-                .values()
-                .map(|link| query_status(link, claim, self.records.process, RESPONSE_TIMEOUT)),
-        )
-        .await;
-        let statuses = responses.iter().flatten().map(|(status, _)| status);
-        // The first round makes up for a response that was too late for the check at startup. This
-        // replica's leader and majority are still those of its previous process.
-        let mut trusted =
-            statuses.filter(|response| is_first || !self.is_mistaken_recovery(response, throttle));
-        let reason = trusted.find_map(|response| stop_reason(&self.data_dir, claim, response));
-        let had = highest_point(&responses);
-        reason.or_else(|| rollback_reason(&self.data_dir, self.records.own_point(), had))
+        let links: Vec<PeerLink> = links.values().cloned().collect();
+        let process = self.records.process;
+        let replies = query_all(&links, claim, process, &self.splits, RESPONSE_TIMEOUT).await;
+        let had = highest_point(&replies);
+        stop_reason(&self.data_dir, claim, &replies)
+            .or_else(|| rollback_reason(&self.data_dir, self.records.own_point(), had))
     }
 
-    /// Returns true if a recovered minority claims to supersede a working majority. The operator
-    /// could not see that the majority was only partitioned, and the writes that it has
-    /// acknowledged since must not be lost.
-    fn is_mistaken_recovery(
-        &self,
-        status: &MembershipStatus,
-        throttle: &mut LogThrottle<String>,
-    ) -> bool {
-        let works =
-            self.published.reach.borrow().majority && self.leadership.borrow().leader.is_some();
-        match status {
-            MembershipStatus::Superseded { api_addr, .. } if works => {
-                if throttle
-                    .observe(api_addr.clone(), Instant::now().into_std())
-                    .is_some()
-                {
-                    tracing::warn!(
-                        server = api_addr,
-                        "`stoa member recover` created a separate cluster from that server's \
-                         data, although the majority still works: stop that server, and start it \
-                         on an empty data directory with --join"
-                    );
-                }
-                true
-            }
-            MembershipStatus::Superseded { .. }
-            | MembershipStatus::Removed { .. }
-            | MembershipStatus::Duplicate { .. }
-            | MembershipStatus::Member => false,
-        }
-    }
-
-    /// Returns what this replica knows about the requesting one.
-    pub(crate) async fn respond_to_claim(
-        &self,
-        claim: MembershipClaim,
-        process: ProcessNonce,
-    ) -> PeerResponse {
-        if claim.cluster_id != self.cluster_id {
-            return PeerResponse::Standing(self.status_of_other_cluster(claim), None);
-        }
-        let status = match self.running_original(claim.node_id, process).await {
-            Some(peer_addr) => MembershipStatus::Duplicate { peer_addr },
-            None => self.membership_status(claim).await,
-        };
-        PeerResponse::Standing(status, Some(self.records.acknowledged(claim.node_id)))
-    }
-
-    /// Returns the member's address, if a process other than the claimant runs there.
-    async fn running_original(&self, id: NodeId, claimant: ProcessNonce) -> Option<String> {
-        if !self.records.has_other_process(id, claimant) {
+    /// Returns a split for which this replica stops. It has refused writes since it learnt of the
+    /// split, so its log no longer grows by writes of its own.
+    async fn judge_splits(&self) -> Option<Split> {
+        if !self.splits.get().needs_judgement() {
             return None;
         }
-        // The last ping may have reached the claimant's predecessor. Only a response after the claim
-        // shows that both run at once.
-        let found = self.fetch_status(id).await?;
-        let is_other = found.report.process != claimant;
-        let addr = self.membership().get_node(&id)?.peer_addr.clone();
-        // Only the stored address decides which process is the original. Members with different
-        // lists would otherwise stop both.
-        let is_stored = self.peer_node(id)?.peer_addr == addr;
-        (is_other && is_stored && found.status.role != RaftRole::Stopped).then_some(addr)
-    }
 
-    async fn membership_status(&self, claim: MembershipClaim) -> MembershipStatus {
-        if self.has_member(claim.node_id) {
-            return MembershipStatus::Member;
-        }
-        // It may have joined in an entry that is not applied here yet.
-        let caught_up = tokio::time::timeout(BARRIER_TIMEOUT, self.barrier()).await;
-        if matches!(caught_up, Ok(Ok(_))) && !self.has_member(claim.node_id) {
-            MembershipStatus::Removed {
-                api_addr: self.me.api_addr.clone(),
-            }
-        } else {
-            MembershipStatus::Member
-        }
-    }
-
-    fn status_of_other_cluster(&self, claim: MembershipClaim) -> MembershipStatus {
-        let former = FormerClusters::read(&self.data_dir).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read the list of former clusters");
-            None
-        });
-        if former.is_some_and(|former| former.clusters.contains(&claim.cluster_id)) {
-            tracing::warn!(
-                id = claim.node_id,
-                "instructing a member of the former cluster to stop: start it on an empty data \
-                 directory with --join"
-            );
-            return MembershipStatus::Superseded {
-                cluster_id: self.cluster_id,
-                api_addr: self.me.api_addr.clone(),
-            };
-        }
-        MembershipStatus::Member
-    }
-
-    /// True unless the applied membership lacks this id.
-    fn has_member(&self, id: NodeId) -> bool {
-        let latest = self.checkpointer.latest();
-        latest.is_none_or(|image| image.membership.get_node(&id).is_some())
+        // After a restart, a replica remembers a leader that may be long gone.
+        let has_quorum = self.catches_up().await;
+        let image = self.checkpointer.latest().filter(|_| has_quorum);
+        let last_write_ms = image.map(|image| image.state.counters().newest_ms);
+        let replica = original_replica(self.log.state(), last_write_ms);
+        self.splits
+            .update(|splits| splits.judge(replica, &self.me.api_addr))
     }
 }
 
-async fn query_status(
-    link: &PeerLink,
+/// `last_write_ms` is `None` without a quorum.
+fn original_replica(log: WalState, last_write_ms: Option<u64>) -> OriginalReplica {
+    OriginalReplica {
+        last_entry: log.last.max(log.purged).unwrap_or_default(),
+        last_write_ms: last_write_ms.unwrap_or_default(),
+        has_quorum: last_write_ms.is_some(),
+    }
+}
+
+/// Sends the claim to each peer, and takes over what they know of splits.
+async fn query_all(
+    links: &[PeerLink],
     claim: MembershipClaim,
     process: ProcessNonce,
+    splits: &SplitRecords,
     limit: Duration,
-) -> Option<(MembershipStatus, DurablePoint)> {
-    match link
-        .request(PeerRequest::Standing(claim, Some(process)), limit)
-        .await
-    {
-        Ok(PeerResponse::Standing(status, had)) => Some((status, had.unwrap_or_default())),
-        Ok(_) | Err(_) => None,
-    }
+) -> Vec<MembershipReply> {
+    let own = splits.get().all;
+    let queries = links
+        .iter()
+        .map(|link| claims::query(link, claim, process, own.clone(), limit));
+    let replies: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+    splits.update(|splits| {
+        for reply in &replies {
+            splits.merge(reply.cluster_id, &reply.splits);
+        }
+    });
+    replies
 }
 
-fn highest_point(responses: &[Option<(MembershipStatus, DurablePoint)>]) -> DurablePoint {
-    let points = responses.iter().flatten().map(|(_, had)| *had);
+fn highest_point(replies: &[MembershipReply]) -> DurablePoint {
+    let points = replies.iter().map(|reply| reply.had);
     points.max().unwrap_or_default()
 }
 
@@ -354,35 +281,40 @@ fn rollback_reason(dir: &Path, has: DurablePoint, had: DurablePoint) -> Option<S
 }
 
 /// Returns why the replica has to stop, and how its server can rejoin.
-fn stop_reason(dir: &Path, claim: MembershipClaim, status: &MembershipStatus) -> Option<String> {
+fn stop_reason(dir: &Path, claim: MembershipClaim, replies: &[MembershipReply]) -> Option<String> {
     let MembershipClaim {
         cluster_id,
         node_id,
     } = claim;
-    let (reason, api_addr) = match status {
-        MembershipStatus::Member => return None,
-        MembershipStatus::Duplicate { peer_addr } => {
-            return Some(format!(
-                "it is a copy of the server that runs at {peer_addr}. To add this host as another \
-                 server, start it on an empty data directory with a new --name, --join and --token"
-            ));
+    replies.iter().find_map(|reply| match &reply.status {
+        MembershipStatus::Member | MembershipStatus::Superseded { .. } => None,
+        MembershipStatus::Duplicate { peer_addr } => Some(format!(
+            "it is a copy of the server that runs at {peer_addr}. To add this host as another \
+             server, start it on an empty data directory with a new --name, --join and --token"
+        )),
+        MembershipStatus::Removed { api_addr } => {
+            let reason = format!("replica {node_id} was removed from cluster {cluster_id:032x}");
+            Some(with_rejoin_advice(&reason, dir, api_addr))
         }
-        MembershipStatus::Removed { api_addr } => (
-            format!("replica {node_id} was removed from cluster {cluster_id:032x}"),
-            api_addr,
-        ),
-        MembershipStatus::Superseded {
-            cluster_id: new,
-            api_addr,
-        } => (
-            format!(
-                "cluster {cluster_id:032x} was given up: `stoa member recover` made cluster {new:032x} from the data \
-                 of another member"
-            ),
-            api_addr,
-        ),
+    })
+}
+
+fn abandoned_reason(dir: &Path, cluster_id: u128, split: &Split) -> String {
+    let cause = if let SplitState::Decided { kept, .. } = split.state {
+        format!(
+            "`stoa member resolve` has kept the {kept} side of the split that `stoa member recover` \
+             made. `stoa snapshot save FILE --from-data-dir DIR` still saves this side's data"
+        )
+    } else {
+        format!(
+            "`stoa member recover` made cluster {:032x} from the data of another member, which \
+             had all of this one's writes",
+            split.recovered
+        )
     };
-    Some(with_rejoin_advice(&reason, dir, api_addr))
+    let reason = format!("cluster {cluster_id:032x} was given up: {cause}");
+    let api_addr = split.other_api(cluster_id).unwrap_or("SERVER:7443");
+    with_rejoin_advice(&reason, dir, api_addr)
 }
 
 fn with_rejoin_advice(reason: &str, dir: &Path, api_addr: &str) -> String {
@@ -418,21 +350,22 @@ mod tests {
             cluster_id: 7,
             node_id: 3,
         };
+        let reply = |status| MembershipReply {
+            cluster_id: 7,
+            status,
+            had: DurablePoint::default(),
+            splits: Vec::new(),
+        };
+        let member = [reply(MembershipStatus::Member)];
+        assert_eq!(stop_reason(dir.path(), claim, &member), None);
+
         let api_addr = "h:7443".to_owned();
-        let removed = MembershipStatus::Removed {
-            api_addr: api_addr.clone(),
-        };
-        let superseded = MembershipStatus::Superseded {
-            cluster_id: 8,
-            api_addr,
-        };
-        assert_eq!(
-            stop_reason(dir.path(), claim, &MembershipStatus::Member),
-            None
-        );
-        for (reported, reason) in [(removed, "replica 3 was removed"), (superseded, "recover")] {
+        let split = Split::without_fork(7, 8, api_addr.clone());
+        let removed = [reply(MembershipStatus::Removed { api_addr })];
+        let removed = stop_reason(dir.path(), claim, &removed).unwrap();
+        let abandoned = abandoned_reason(dir.path(), 7, &split);
+        for (detail, reason) in [(removed, "replica 3 was removed"), (abandoned, "recover")] {
             ensure_member(&dir.path().join("empty")).unwrap();
-            let detail = stop_reason(dir.path(), claim, &reported).unwrap();
             assert!(detail.contains(reason), "{detail}");
             assert!(detail.contains("--join https://h:7443"), "{detail}");
             record_left(dir.path(), &detail);

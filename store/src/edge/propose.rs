@@ -173,6 +173,9 @@ impl ReplicaCore {
         if !self.published.reach.borrow().majority {
             return requester.respond(Err(LeaderRefusal::NotLeader), true);
         }
+        if let Some(refusal) = self.splits.write_refusal() {
+            return requester.respond(Err(LeaderRefusal::Error(refusal)), true);
+        }
         if self.lacks_space_for(&txn) {
             return requester.respond(Err(LeaderRefusal::Error(TxnError::LowSpace)), true);
         }

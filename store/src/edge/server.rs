@@ -428,7 +428,10 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
         PeerRequest::ReadIndex(_) => PeerResponse::Index(Err(LeaderRefusal::NotLeader)),
         PeerRequest::Status => core.status_response(),
         PeerRequest::Marks => PeerResponse::Marks(core.published.digest_samples()),
-        PeerRequest::Standing(claim, Some(process)) => core.respond_to_claim(claim, process).await,
+        PeerRequest::Standing(claim, Some(process)) => core.respond_standing(claim, process).await,
+        PeerRequest::Check(claim, process, splits) => {
+            PeerResponse::Checked(core.respond_to_claim(claim, process, &splits).await)
+        }
         PeerRequest::Vote(_, None) | PeerRequest::Standing(_, None) => {
             failed("the request does not identify its process".into())
         }

@@ -35,6 +35,7 @@ use crate::edge::queues::LatestLeaderNotice;
 use crate::edge::reserve::DiskReserve;
 use crate::edge::server::{PeerServerState, serve};
 use crate::edge::service::{ReplicaTasks, RunningReplica, Service};
+use crate::edge::split_records::SplitRecords;
 use crate::edge::state_machine::StoreStateMachine;
 use crate::edge::{alarm, backup, membership_check, propose, reads, transfer};
 use crate::error::StartError;
@@ -125,7 +126,9 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
     let log = open_log(&dir, &options.faults, &fault, &metrics).await?;
     let log = log.with_idle_poll(idle_poll.clone());
     let closing = log.close_on_drop();
+    let splits = SplitRecords::open(&dir, identity.cluster_id, &me.api_addr);
     let opened = StartingReplica {
+        splits: splits.map_err(io_error_at(&dir))?,
         dir,
         me,
         identity,
@@ -198,6 +201,7 @@ struct StartingReplica {
     me: RaftNode,
     identity: ReplicaIdentity,
     founders: Vec<Founder>,
+    splits: SplitRecords,
     /// The names and peer addresses that the operator has given for this start.
     listed: Vec<(String, String)>,
     addresses: watch::Sender<PeerAddresses>,
@@ -221,6 +225,7 @@ impl StartingReplica {
         let cluster_id = self.identity.cluster_id;
         let process = ProcessNonce(identity::random() as u64);
         let acknowledged = self.confirm_membership(process).await?;
+        membership_check::ensure_not_abandoned(&self.dir, &self.me, &self.splits, log.state())?;
         let reserve = DiskReserve::new(&self.dir, self.limits.reserve_bytes, log.clone());
         let held = fault.value_memory_policy(&self.limits);
         let checkpointer = Checkpointer::in_dir(&self.dir, cluster_id, &self.faults, &held);
@@ -251,6 +256,7 @@ impl StartingReplica {
             me,
             process,
             &self.founders,
+            &self.splits,
             &self.tls,
             &self.faults,
         )
@@ -314,6 +320,7 @@ impl StartingReplica {
             records,
             founder_names: self.founders.into_iter().map(|it| it.node.name).collect(),
             has_cluster_mismatch: AtomicBool::default(),
+            splits: self.splits,
             data_dir: self.dir,
             limits: self.limits,
             raft,

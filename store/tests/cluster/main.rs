@@ -9,6 +9,7 @@ mod membership;
 mod quorum;
 mod recover;
 mod silence;
+mod split;
 mod support;
 mod values;
 

@@ -1,5 +1,5 @@
-//! A majority is lost: the data of one member becomes a new cluster. Members that were left behind,
-//! or removed, stop.
+//! A majority is lost: the data of one member becomes a new cluster. Members that were removed stop, and
+//! so do those left behind that have no further writes.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::StoreTestResult;
 use super::support::{StoreTestCluster, TestReplica, converged, leader, must_put, until};
 
 /// The data of a replica that was just killed. It is free a moment later.
-async fn survivor(dir: &Path) -> Result<SurvivingMember, RecoverError> {
+pub(crate) async fn survivor(dir: &Path) -> Result<SurvivingMember, RecoverError> {
     until(
         "the data directory is free",
         async || match SurvivingMember::open(dir).await {
@@ -44,7 +44,7 @@ pub(crate) async fn left_reason(cluster: &StoreTestCluster, name: &str) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> StoreTestResult {
+async fn recovery_keeps_acknowledged_writes_and_takes_new_members() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let replicas = cluster.start_all().await;
     let dir = cluster.data_dir("a");
@@ -101,18 +101,6 @@ async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> Sto
         assert_eq!(item.unwrap().value, format!("v{n}"));
     }
 
-    // Together these two are a majority of the old cluster.
-    for name in ["b", "c"] {
-        let reported = left_reason(&cluster, name).await;
-        assert!(reported.contains("member recover"), "{reported}");
-    }
-    // Data that only they have can still be recovered.
-    let left = self::survivor(&cluster.data_dir("b")).await?;
-    assert!(
-        left.removal_reason()
-            .is_some_and(|why| why.contains("given up"))
-    );
-    drop(left);
     let (id, b) = cluster.replace("b", &a.store).await;
     a.store.promote(id).await?;
     must_put(&b.store, "both", "v").await;
@@ -122,21 +110,22 @@ async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> Sto
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn former_members_stop_although_their_check_at_startup_has_failed() -> StoreTestResult {
+async fn members_without_further_writes_stop_even_after_a_failed_check() -> StoreTestResult {
     let mut names = vec!["a", "b", "c"];
     let cluster = StoreTestCluster::new(&names);
-    let replicas = cluster.start_all().await;
+    let mut replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
-    // The others then start as followers that remember a leader.
-    let recovered = names.remove(leader(&replicas).await);
-    for replica in replicas {
+    // The leader has every entry. It goes last, so that the others hold no election.
+    let leading = leader(&replicas).await;
+    let recovered = names.remove(leading);
+    let leading = replicas.remove(leading);
+    for replica in replicas.into_iter().chain([leading]) {
         replica.kill().await;
     }
     let data = survivor(&cluster.data_dir(recovered)).await?;
     data.create_cluster().await?;
-    let _new_cluster = cluster.start(recovered).await;
+    let new_cluster = cluster.start(recovered).await;
 
-    let mut former = Vec::new();
     for name in names {
         let (store, service) = until("the data directory is free", async || {
             let options = cluster.options(name, cluster.static_bootstrap()).await;
@@ -149,14 +138,15 @@ async fn former_members_stop_although_their_check_at_startup_has_failed() -> Sto
             }
         })
         .await?;
-        former.push(TestReplica::run(store, service));
-    }
-    for replica in former {
-        match replica.wait_for_exit().await {
+        match TestReplica::run(store, service).wait_for_exit().await {
             Err(TxnError::Left(reason)) => assert!(reason.contains("member recover"), "{reason}"),
             other => panic!("{other:?}"),
         }
+        assert!(left_reason(&cluster, name).await.contains("given up"));
+        let left = survivor(&cluster.data_dir(name)).await?;
+        assert!(left.removal_reason().is_some());
     }
+    assert_eq!(new_cluster.store.undecided_splits(), []);
     Ok(())
 }
 

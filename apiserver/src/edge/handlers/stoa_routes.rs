@@ -39,7 +39,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 34] = [
+pub const CLUSTER_ROUTES: [&str; 35] = [
     "transactions",
     "join",
     "jointokens",
@@ -53,6 +53,7 @@ pub const CLUSTER_ROUTES: [&str; 34] = [
     "authorities",
     "heartbeats",
     "members",
+    "splits",
     "overview",
     "problems",
     "queue",
@@ -201,6 +202,7 @@ async fn handle_cluster_route(
             change_member(context, name, change).await
         }
         ("delete", "members", Some(name), None) => change_member(context, name, "remove").await,
+        ("create", "splits", None, None) => resolve_splits(context, request).await,
         _ => Err(not_allowed(&info)),
     }
 }
@@ -354,8 +356,18 @@ async fn rotate_data_key(context: &ApiContext) -> Result<Response, StatusError> 
 }
 
 async fn list_members(context: &ApiContext) -> Result<Response, StatusError> {
-    let all = context.store().members().await?;
-    Ok(response::value(200, &members::list(&all)))
+    let store = context.store();
+    let all = store.members().await?;
+    let list = members::list(&all, &store.status().name, &store.undecided_splits());
+    Ok(response::value(200, &list))
+}
+
+async fn resolve_splits(context: &ApiContext, request: Request) -> Result<Response, StatusError> {
+    let members::SplitDecision { keep } = read_json(context, request).await?;
+    let resolved = context.store().resolve_splits(keep);
+    resolved.map_err(|refusal| StatusError::conflict_text(refusal.to_string()))?;
+    let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
+    Ok(response::value(200, &status))
 }
 
 async fn change_member(

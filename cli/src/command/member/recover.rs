@@ -23,7 +23,7 @@ pub(super) struct Args {
     #[arg(long)]
     yes: bool,
     /// Proceed even if a majority of the servers is reachable, or this server no longer belongs to
-    /// its cluster
+    /// its cluster, or is on one side of a split
     #[arg(long)]
     force: bool,
 }
@@ -88,6 +88,10 @@ async fn ensure_quorum_lost(survivor: &SurvivingMember) -> CliResult {
         let hint = "to use this server's data instead of that cluster's, stop that cluster and add --force";
         return Err(CliError::new(what).hint(hint));
     }
+    if let Some(split) = survivor.undecided_splits().first() {
+        let hint = "start this server normally, and resolve the split first";
+        return Err(CliError::new(split.to_string()).hint(hint));
+    }
     if let Some(reachable) = survivor.reachable_majority().await {
         let reachable = reachable.join(", ");
         let what = format!("the cluster of {name} still has a quorum: {reachable} can be reached");
@@ -116,10 +120,9 @@ fn warning(survivor: &SurvivingMember, dir: &Path) -> String {
             .to_owned()
     } else {
         format!(
-            "Writes that only other servers have will be lost. If a majority of the servers can \
-             still be started, start them instead.\n  Left behind: {}. Never restart them with \
-             their current data. Any that are still running, e.g. behind a network partition, will \
-             stop permanently once they reach this server.",
+            "The new cluster lacks the writes that only other servers have. If a majority of the \
+             servers can still be started, start them instead.\n  Left behind: {}. If one returns \
+             with such writes, both sides report a split, and you choose which to keep.",
             lost.join(", ")
         )
     };

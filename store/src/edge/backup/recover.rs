@@ -22,14 +22,16 @@ use crate::edge::alarm;
 use crate::edge::backup::Backup;
 use crate::edge::backup::restore::{self, RestoreError, RestoreOptions};
 use crate::edge::checkpoint::Checkpointer;
+use crate::edge::condition::unix_ms;
 use crate::edge::core::StopCause;
 use crate::edge::data_dir::{io_error_at, log_dir, open_log};
 use crate::edge::files;
 use crate::edge::identity::{self, FormerClusters, ReplicaIdentity};
-use crate::edge::log::LogStore;
+use crate::edge::log::{LogStore, position};
 use crate::edge::membership_check;
 use crate::edge::metrics::Metrics;
 use crate::edge::published::PublishedState;
+use crate::edge::split_records;
 use crate::edge::state::ValueMemoryPolicy;
 use crate::edge::state_machine::StoreStateMachine;
 use crate::edge::wal;
@@ -38,6 +40,7 @@ use crate::faults::Faults;
 use crate::image::StateImage;
 use crate::item::{NodeId, Revision};
 use crate::member::RaftNode;
+use crate::split::{Split, SplitState, Splits, UndecidedSplit};
 
 /// The replay has no watchers, so it needs no history.
 const HISTORY_BYTES: usize = 1;
@@ -79,6 +82,7 @@ pub struct SurvivingMember {
     image: StateImage,
     unconfirmed: u64,
     removal_reason: Option<String>,
+    splits: Splits,
     lock: File,
 }
 
@@ -101,9 +105,12 @@ impl SurvivingMember {
     pub async fn open(dir: &Path) -> Result<Self, RecoverError> {
         let (identity, image, unconfirmed, lock) = read_stopped(dir).await?;
         let removal_reason = membership_check::left_reason(dir)?;
+        let me = own_node(&identity, &image)?;
+        let splits = split_records::read(dir, identity.cluster_id, &me.api_addr);
         Ok(Self {
             dir: dir.to_owned(),
-            me: own_node(&identity, &image)?,
+            splits: splits.map_err(io_error_at(dir))?,
+            me,
             identity,
             image,
             unconfirmed,
@@ -142,6 +149,12 @@ impl SurvivingMember {
     #[must_use]
     pub fn removal_reason(&self) -> Option<&str> {
         self.removal_reason.as_deref()
+    }
+
+    /// Returns the splits that wait for an administrator.
+    #[must_use]
+    pub fn undecided_splits(&self) -> Vec<UndecidedSplit> {
+        self.splits.undecided()
     }
 
     /// The other members, which the new cluster does not have.
@@ -188,14 +201,17 @@ impl SurvivingMember {
             me,
             image,
             lock,
+            splits,
             unconfirmed: _,
             removal_reason: _,
         } = self;
+        let cluster_id = identity::random();
+        let splits = splits_after_recovery(splits, &image, cluster_id, &me.api_addr);
         let options = RestoreOptions {
             data_dir: staging_dir(&dir),
             name: me.name.clone(),
             members: vec![(me.name, me.peer_addr, me.api_addr)],
-            cluster_id: identity::random(),
+            cluster_id,
         };
         let former = former_clusters(&dir, identity.cluster_id).map_err(io_error_at(&dir))?;
         if options.data_dir.exists() {
@@ -206,7 +222,7 @@ impl SurvivingMember {
         let made = restore::create_member(image, &options, None);
         let header = made.inspect_err(|_unmade| remove_staging(&dir, fresh))?;
         let old_data_dir = dir.with_file_name(&former.old_data_dir);
-        let exchanged = former.write(fresh);
+        let exchanged = split_records::write(fresh, &splits).and_then(|()| former.write(fresh));
         let exchanged = exchanged.and_then(|()| swap_dirs(&dir, fresh, &old_data_dir));
         exchanged
             .inspect_err(|_failed| remove_staging(&dir, fresh))
@@ -310,6 +326,30 @@ fn former_clusters(dir: &Path, cluster_id: u128) -> io::Result<FormerClusters> {
         clusters,
         old_data_dir: name.to_string_lossy().into_owned(),
     })
+}
+
+/// Returns a record for the abandoned cluster, and for each of its predecessors.
+fn splits_after_recovery(
+    before: Splits,
+    image: &StateImage,
+    recovered: u128,
+    api_addr: &str,
+) -> Vec<Split> {
+    let abandoned = before.cluster_id;
+    let newest = Split {
+        fork: image.applied.map(position).unwrap_or_default(),
+        recovered_at_ms: unix_ms(),
+        ..Split::without_fork(abandoned, recovered, api_addr.to_owned())
+    };
+    let earlier = before.all.into_iter();
+    let earlier = earlier.filter(|split| split.recovered == abandoned);
+    let earlier = earlier.map(|split| Split {
+        recovered,
+        recovered_api: api_addr.to_owned(),
+        state: SplitState::Unmet,
+        ..split
+    });
+    earlier.chain([newest]).collect()
 }
 
 /// Swaps the new directory in for the old one.

@@ -25,11 +25,12 @@ const BUCKETS_S: [f64; 14] = [
 ];
 
 /// Resources that are served without a descriptor.
-const STOA_ENDPOINTS: [&str; 13] = [
+const STOA_ENDPOINTS: [&str; 14] = [
     "transactions",
     "join",
     "heartbeats",
     "members",
+    "splits",
     "overview",
     "problems",
     "queue",

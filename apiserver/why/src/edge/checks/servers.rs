@@ -12,6 +12,14 @@ use crate::problems::{ProblemExample, ProblemGroups};
 #[derive(Default, Deserialize)]
 struct ServerProblemList {
     items: Vec<ServerProblems>,
+    #[serde(default)]
+    splits: Vec<Split>,
+}
+
+#[derive(Deserialize)]
+struct Split {
+    server: String,
+    message: String,
 }
 
 #[derive(Deserialize)]
@@ -60,6 +68,15 @@ fn advice(reason: &str) -> Phrase {
 pub(in crate::edge) async fn add_servers(client: &Client, groups: &mut ProblemGroups) {
     let path = read::stoa_collection(None, "members");
     let list: ServerProblemList = server_report(groups, read::get(client, &path).await);
+    for Split { server, message } in list.splits {
+        let line = finding!(ServerUnhealthy, "{message}", message);
+        groups.add(
+            (String::new(), "server/ClusterSplit".to_owned()),
+            ObjectName::server(&server),
+            Health::problem("ClusterSplit"),
+            ProblemExample::Findings(vec![line]),
+        );
+    }
     for ServerProblems {
         name,
         role,

@@ -69,6 +69,17 @@ impl MultiHostCluster {
         .await
     }
 
+    /// Waits until this node has exited by itself.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub(in crate::multi_host) async fn wait_exited(&mut self, name: &str) -> TestResult<()> {
+        wait::until(&format!("{name} to exit"), READY_TIMEOUT, async || {
+            error::ensure(self.node_mut(name)?.process.reap(), || "it runs".to_owned())
+        })
+        .await
+    }
+
     /// Waits until every agent is Ready.
     ///
     /// # Errors
