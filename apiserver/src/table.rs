@@ -2,7 +2,11 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::StorageClass;
+use manifests::codec;
+use manifests::condition::Condition;
 use manifests::jsonpath::JsonPathExpr;
+use manifests::kinds::GROUP;
+use manifests::kinds::agent::{CANNOT_START_RUNS, starts_failing};
 use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use objects::{metadata, partial};
 use registry::admission::quota::QuotaFields;
@@ -91,6 +95,10 @@ pub(crate) fn row(
             };
         }
     }
+    // As for a Pod. The first column is the state, which stays until the agent has stopped the task.
+    if resource.id() == (GROUP, "tasks") && metadata::is_deleting(&object) {
+        cells[1] = "Terminating".into();
+    }
     if resource.is::<StorageClass>() && class::is_default(&object) {
         cells[0] = format!("{} (default)", metadata::text(&object, "name")).into();
     }
@@ -134,6 +142,7 @@ fn cell(
             let health = now.and_then(|now| health::of_object(object, now));
             health.map(|health| health.to_string()).into()
         }
+        ColumnSource::AgentPhase => agent_phase(object),
         ColumnSource::Strategy => computed.next().unwrap_or_default(),
         ColumnSource::First(paths) => {
             let mut found = paths.iter().filter_map(|path| path.first(object));
@@ -146,6 +155,15 @@ fn cell(
         ColumnSource::Duration(path) => duration(path, object).into(),
         ColumnSource::Usage { limits } => usage(object, *limits).into(),
     }
+}
+
+fn agent_phase(agent: &Value) -> Value {
+    let status = &agent["status"];
+    let conditions: Vec<Condition> = codec::from_value(&status["conditions"]).unwrap_or_default();
+    if status["phase"] == "Ready" && starts_failing(&conditions).is_some() {
+        return CANNOT_START_RUNS.into();
+    }
+    status["phase"].clone()
 }
 
 fn count(path: &JsonPathExpr, object: &Value) -> usize {

@@ -13,7 +13,7 @@ use manifests::dependency::{WorkKind, WorkRef};
 use serde_json::Value;
 use tokio::time::Instant;
 use why::UnmetDependency;
-use why::explain::deletion::blockers;
+use why::explain::deletion::{blockers, unreachable_agent};
 
 use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -21,6 +21,7 @@ use crate::final_state::FinalResult;
 use crate::follow::ChangeFeed;
 use crate::header::object_meta;
 use crate::kinds::DiscoveredKind;
+use crate::output;
 use crate::target::TargetObject;
 
 pub(crate) use goal::{GoalStatus, WaitGoal};
@@ -77,6 +78,7 @@ impl ObjectWait<'_> {
         let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
         let mut listed = false;
         let mut existed = last.is_some();
+        let mut is_explained = false;
         loop {
             match feed.next().await? {
                 ListWatchUpdate::Reset => (listed, *last) = (false, None),
@@ -89,6 +91,10 @@ impl ObjectWait<'_> {
                 && self.is_final(cluster, last.as_ref()).await
             {
                 return outcome;
+            }
+            if !is_explained && let Some(cause) = last.as_ref().and_then(unreachable_agent) {
+                output::note(&format!("{}: {cause}", self.target.label()));
+                is_explained = true;
             }
         }
     }

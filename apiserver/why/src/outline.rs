@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::codec::or_default;
 use manifests::condition::Condition;
+use manifests::lifecycle::TaskState;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -63,6 +64,8 @@ pub(crate) struct StatusOutline {
     pub agent: Option<String>,
     #[serde(deserialize_with = "or_default")]
     pub phase: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub state: Option<TaskState>,
     #[serde(deserialize_with = "or_default")]
     pub conditions: Vec<Value>,
 }

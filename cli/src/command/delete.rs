@@ -44,7 +44,7 @@ pub(crate) struct Args {
     /// Seconds that a task is given to terminate before it is killed; 0 means 1, unless you use --force, and -1 the default
     #[arg(long, allow_negative_numbers = true, value_name = "SECONDS")]
     grace_period: Option<i64>,
-    /// Delete immediately, with a grace period of 0. Pods may still run after they are gone
+    /// Delete immediately, with a grace period of 0. Pods and tasks may still run after they are gone
     #[arg(long)]
     force: bool,
     /// Only show what would be deleted; with server, the server also checks the request
@@ -181,7 +181,7 @@ async fn delete(
         "apiVersion": "v1", "kind": "DeleteOptions",
         "propagationPolicy": args.cascade.as_str(),
     });
-    // With 0, the server removes a Pod before its processes have stopped. That takes --force.
+    // With 0, the server removes a Pod or a task before its processes have stopped. That takes --force.
     let given = args.grace_period.filter(|seconds| *seconds >= 0);
     let graceful = given.map(|seconds| seconds.max(1));
     if let Some(seconds) = args.force.then_some(0).or(graceful) {

@@ -1,18 +1,16 @@
-//! Handles tasks whose agent is unreachable or was deleted by an operator. It updates their status,
-//! and lets their deletion complete without the agent.
+//! Updates the status of tasks whose agent is unreachable or was deleted by an operator.
 //!
-//! | task | agent | action |
+//! | task | agent | new state |
 //! |---|---|---|
-//! | active | unreachable | set to Unreachable |
-//! | active | deleted | set to GoneByOperator |
-//! | Unreachable and terminating | unreachable | remove the agent finalizer |
+//! | active | unreachable | Unreachable |
+//! | active | deleted | GoneByOperator |
+//! | active and terminating | unreachable and out of service | GoneByOperator |
 //!
 //! `lost.rs` decides how long a task stays Unreachable. The status message gives that time, and is
 //! updated if the task's timeout changes.
 //!
-//! A deleted task may still be running on a partitioned host. The agent stops it when it returns. A
-//! run is identified by task uid and attempt, so it is never confused with a later task of the same
-//! name.
+//! A deleted task may still be running on a partitioned host. Its agent finalizer keeps its name taken
+//! until it has ended, so that no task of the same name runs beside it.
 
 use std::sync::Arc;
 
@@ -22,11 +20,10 @@ use manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
 use serde_json::{Value, json};
 
 use super::lost::{is_withheld, unreachable_message};
-use super::tasks::remove_agent_finalizer;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
-use crate::effect::{EventRecord, WriteOutcome};
+use crate::effect::WriteOutcome;
 use crate::model::{AGENT_FINALIZER, CachedAgent, CachedTask, ObjectKey, ObjectRef};
-use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::object_cache::{CacheChange, ObjectCache};
 use crate::time::UnixMillis;
 use crate::txn;
 
@@ -60,8 +57,11 @@ impl Reconciler for StrandedTaskReconciler {
             // already marked when it became unreachable.
             let known = delta.old.as_deref().is_some_and(lost);
             let was_withheld = delta.old.as_deref().is_some_and(is_withheld);
+            let was_off = (delta.old.as_deref()).is_some_and(CachedAgent::is_out_of_service);
             let changed = |agent: &CachedAgent| {
-                lost(agent) && (!known || was_withheld && !is_withheld(agent))
+                let is_released = was_withheld && !is_withheld(agent);
+                let is_declared_off = !was_off && agent.is_out_of_service();
+                lost(agent) && (!known || is_released || is_declared_off)
             };
             if delta.new.as_deref().is_none_or(changed) {
                 let tasks = cache.tasks_on(&delta.latest().name);
@@ -124,9 +124,6 @@ impl Reconciler for StrandedTaskReconciler {
                 continue;
             };
             if let Some(write) = task_write(cluster.cache, task, now) {
-                result
-                    .records
-                    .extend(deletion_warnings(cluster.cache, task));
                 result.writes.push(write);
                 self.work_queue.write_started(key);
             }
@@ -178,16 +175,17 @@ fn task_write(
     }
     let status = match agent_state(cache, task) {
         TaskAgentState::Reachable => return None,
-        TaskAgentState::Unreachable(_)
-            if task.state == TaskState::Unreachable && awaits_agent_finalizer(task) =>
+        TaskAgentState::Unreachable(agent)
+            if agent.is_out_of_service() && awaits_agent_finalizer(task) =>
         {
-            return Some(ReconcileWrite {
-                object: object_ref(&**task),
-                operations: vec![remove_agent_finalizer(task)],
-            });
+            gone_status(&format!("agent {} is out of service", agent.name), now)
         }
         TaskAgentState::Unreachable(agent) => unreachable_status(cache, agent, task)?,
-        TaskAgentState::Gone => gone_status(task.agent.as_deref().unwrap_or_default(), now),
+        TaskAgentState::Gone => {
+            let agent = task.agent.as_deref().unwrap_or_default();
+            let message = format!("agent {agent} was removed by an operator, or with its host");
+            gone_status(&message, now)
+        }
     };
     Some(ReconcileWrite::status_if_unchanged(&**task, &status))
 }
@@ -216,57 +214,17 @@ fn unreachable_status(
     })
 }
 
-/// Returns the final status for a task whose agent an operator deleted. It does not count as
+/// Returns the final status for a task whose host an operator has declared gone. It does not count as
 /// success.
-fn gone_status(agent: &str, now: UnixMillis) -> Value {
+fn gone_status(message: &str, now: UnixMillis) -> Value {
     const REASON: &str = "AgentRemoved";
     let state = TaskState::GoneByOperator;
-    let message = format!("agent {agent} was removed by an operator, or with its host");
     json!({
         "state": state,
         "source": "Controller",
         "reason": REASON,
         "message": message,
         "finishedAt": txn::format_micro_time(now),
-        "conditions": terminal_conditions(state, Some(REASON), Some(&message), Some(&txn::condition_time(now))),
+        "conditions": terminal_conditions(state, Some(REASON), Some(message), Some(&txn::condition_time(now))),
     })
-}
-
-/// Returns two warning Events that say that a deleted task may still be running. One is on the
-/// task. The other is on its agent, because the Agent object outlives the task.
-fn deletion_warnings(cache: &ObjectCache, task: &CachedTask) -> Vec<EventRecord> {
-    let agent = task.agent.as_ref().and_then(|name| cache.agents.get(name));
-    let lost = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
-    let Some(agent) = agent.filter(lost) else {
-        return Vec::new();
-    };
-    if !awaits_agent_finalizer(task) || task.state != TaskState::Unreachable {
-        return Vec::new();
-    }
-    let name = &agent.name;
-    let key = &task.key;
-    let record = |kind, namespace: &str, name: &str, uid: &str, message| EventRecord {
-        kind,
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-        uid: uid.to_owned(),
-        framework: None,
-        warning: true,
-        reason: "DeletedUnreachable",
-        message,
-    };
-    let of_task = format!(
-        "deleted while agent {name} is unreachable: the process may still be running there, and \
-         is stopped when the agent returns"
-    );
-    // Events about agents go to the `default` namespace.
-    let deleted = key.describe("task", "default");
-    let of_agent = format!(
-        "{deleted} was deleted while the agent is unreachable, and may still be running here \
-         until the agent returns"
-    );
-    vec![
-        record("Task", &key.namespace, &key.name, &task.meta.uid, of_task),
-        record("Agent", "", name, &agent.meta.uid, of_agent),
-    ]
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
+fn a_task_deleted_on_a_lost_agent_keeps_its_name_until_it_has_stopped() {
     host::run_test(async || {
         let plan = ClusterConfig::new(1, 1)
             .resources("cpus=4;mem=4Gi")
@@ -25,7 +25,11 @@ fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
         let script = format!("echo $$ > {}; exec sleep 600", note.display());
         let task = objects::task("deleted", "tenants", &script, "1");
         objects::create(&client, &task).await?;
-        objects::wait_for_state(&client, "deleted", Running, TIMEOUT).await?;
+        let forced = objects::task("forced", "tenants", "sleep 600", "1");
+        objects::create(&client, &forced).await?;
+        for name in ["deleted", "forced"] {
+            objects::wait_for_state(&client, name, Running, TIMEOUT).await?;
+        }
         let process = wait::until("the number of the process", TIMEOUT, async || {
             let pid: u32 = std::fs::read_to_string(&note)?.trim().parse()?;
             Ok(Path::new("/proc").join(pid.to_string()))
@@ -35,19 +39,26 @@ fn a_task_deleted_on_a_lost_agent_is_gone_and_stops_when_the_agent_returns() {
         cluster.kill("a1").await?;
         objects::wait_for_state(&client, "deleted", Unreachable, TIMEOUT).await?;
         let tasks = objects::tasks(&client);
-        tasks.delete("deleted", &DeleteParams::default()).await?;
+        let delete = ["delete", "task/deleted", "--timeout=1s"];
+        let said = cluster.stoa(&delete).await?.expect_failure()?;
+        assert!(said.contains("until a1 returns"), "{said}");
+        let why = cluster.stoa(&["why", "task/deleted"]).await?.stdout;
+        assert!(why.contains("--force"), "{why}");
+        let shown = cluster.stoa(&["get", "task/deleted"]).await?.ok()?;
+        assert!(shown.contains("Terminating"), "{shown}");
+        assert!(objects::create(&client, &task).await.is_err());
+        let force = ["delete", "task/forced", "--force", "--grace-period=0"];
+        cluster.stoa(&force).await?.ok()?;
+        assert!(tasks.get_opt("forced").await?.is_none());
+        assert!(process.exists(), "nobody was there to stop it");
+
+        cluster.restart("a1")?;
         wait::until("the task to be gone", TIMEOUT, async || {
             let left = tasks.get_opt("deleted").await?;
             error::ensure(left.is_none(), || format!("{left:?}"))
         })
         .await?;
-        assert!(process.exists(), "nobody was there to stop it");
-
-        cluster.restart("a1")?;
-        wait::until("its process to be stopped", TIMEOUT, async || {
-            error::ensure(!process.exists(), || format!("{} runs", process.display()))
-        })
-        .await?;
+        assert!(!process.exists(), "it has outlived its task");
         cluster.finish();
         Ok(())
     });

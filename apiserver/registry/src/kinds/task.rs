@@ -17,6 +17,7 @@ mod pilot;
 
 use manifests::kinds::{GROUP, Task, TaskStatus};
 use manifests::lifecycle::{TaskEvent, TaskState, next_state};
+use objects::metadata;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, User};
@@ -25,8 +26,8 @@ use serde_json::Value;
 use crate::draft::DraftObject;
 use crate::eviction_migration;
 use crate::field::{Field, field};
-use crate::kinds::{ObjectChange, ResourceStrategy};
-use crate::task_fields::{TaskFields, decode_spec};
+use crate::kinds::{ObjectChange, ObjectDeletion, ResourceStrategy};
+use crate::task_fields::{AGENT_FINALIZER, TaskFields, decode_spec};
 
 pub(super) const TASK: ResourceStrategy = ResourceStrategy {
     prepare,
@@ -39,6 +40,7 @@ pub(super) const TASK: ResourceStrategy = ResourceStrategy {
         status_updates::trim_acknowledged(staged, key, task);
         eviction_migration::update(staged, task, decode_spec);
     },
+    on_delete: release_if_forced,
     ..ResourceStrategy::new((GROUP, "tasks"))
 };
 
@@ -98,6 +100,15 @@ fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), St
     size::complete(object, old);
     specs::keep_namespace_user(change, object);
     guard_binding(change.resource, object, old, change.user)
+}
+
+/// As for a Pod, a grace period of 0 removes the task without waiting for its agent.
+fn release_if_forced(deletion: &mut ObjectDeletion<'_>, task: &mut Value) {
+    if deletion.grace_s == Some(0) {
+        let mut finalizers = metadata::finalizers(task);
+        finalizers.retain(|name| name != AGENT_FINALIZER);
+        metadata::set_finalizers(task, &finalizers);
+    }
 }
 
 fn guard_binding(

@@ -1,7 +1,8 @@
 //! Explains which finalizers block the deletion of an object.
 
-use manifests::kinds::VOLUME_FINALIZER;
 use manifests::kinds::agent_group::HOST_FINALIZER;
+use manifests::kinds::{OUT_OF_SERVICE_TAINT, VOLUME_FINALIZER};
+use manifests::lifecycle::TaskState;
 use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
 use serde_json::Value;
 
@@ -13,6 +14,7 @@ const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Explains what blocks the deletion. Returns nothing if the object is not being deleted.
 pub fn blockers(object: &Value) -> Vec<Finding> {
+    let unreachable = unreachable_agent(object);
     let object = &ObjectOutline::read(object);
     let Some(since) = &object.metadata.deletion_timestamp else {
         return Vec::new();
@@ -25,7 +27,7 @@ pub fn blockers(object: &Value) -> Vec<Finding> {
         "deletion was requested at {since}",
         since
     )];
-    findings.extend(reasons);
+    findings.extend(reasons.chain(unreachable));
 
     if findings.len() == 1 {
         findings.push(finding!(
@@ -34,6 +36,23 @@ pub fn blockers(object: &Value) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// Explains a deletion that waits for an unreachable agent, and how to end the wait.
+pub fn unreachable_agent(object: &Value) -> Option<Finding> {
+    let object = &ObjectOutline::read(object);
+    let agent = blocking_agent(object)?;
+    let is_unreachable = object.status.state == Some(TaskState::Unreachable);
+    is_unreachable.then(|| {
+        finding!(
+            AgentUnreachable,
+            "it stays Terminating until {agent} returns, so that no task of its name runs beside \
+             it. If that host is off, delete the task with --force, or the agent, or give its Node \
+             the taint {taint}",
+            agent,
+            taint = OUT_OF_SERVICE_TAINT
+        )
+    })
 }
 
 /// Returns the agent that must stop the task before it can be deleted.

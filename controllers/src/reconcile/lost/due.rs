@@ -9,6 +9,7 @@ use manifests::kinds::agent::UNREACHABLE_TAINT;
 use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{GroupPlacement, Scheduler};
 use manifests::lifecycle::{TaskState, UnreachableTimeout};
+use manifests::workload::JOB_FINALIZER;
 
 use super::is_withheld;
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};
@@ -89,7 +90,7 @@ fn replacement_at(
         if task.pod.is_some() {
             return pod_eviction(cache, agent, task);
         }
-        if task.meta.deleting && !task.is_pilot {
+        if task.meta.deleting && !holds_indexes(task) {
             return None;
         }
         let framework = cache.frameworks.get(&task.framework);
@@ -105,6 +106,12 @@ fn replacement_at(
             .deadline(HoldScope::LostHosts, agent.since, span?)
     });
     times.collect::<Option<Vec<_>>>()?.into_iter().max()
+}
+
+/// Whether the task is a pilot whose array still exists.
+fn holds_indexes(task: &CachedTask) -> bool {
+    let mut finalizers = task.meta.finalizers.iter();
+    task.is_pilot && finalizers.any(|name| name == JOB_FINALIZER)
 }
 
 /// A Pod states its timeout as a toleration of the taint that its Node has by now.

@@ -14,6 +14,8 @@ use crate::object::{ApiObject, NamespacedName};
 pub(super) struct TaskCensus {
     /// By the uid of their Job, and their name. Unlike an owner reference, a pilot's spec stays.
     pilots: BTreeMap<String, BTreeMap<String, Arc<EndpointTask>>>,
+    /// The keys of `pilots`, by the name of their Job. A name has several after it was used again.
+    job_uids: BTreeMap<NamespacedName, BTreeSet<String>>,
     /// The Tasks that wait for capacity, by the uid of their array. That of other Tasks is empty.
     waiting: KeyCounts,
     /// The same Tasks, by their namespace.
@@ -66,8 +68,18 @@ impl TaskCensus {
             Some(new) => siblings.insert(task.name().to_owned(), Arc::clone(new)),
             None => siblings.remove(task.name()),
         };
+
+        let job = NamespacedName::new(task.namespace(), &pilot.spec.job);
         if siblings.is_empty() {
             self.pilots.remove(&pilot.spec.job_uid);
+            let mut uids = self.job_uids.remove(&job).unwrap_or_default();
+            uids.remove(&pilot.spec.job_uid);
+            if !uids.is_empty() {
+                self.job_uids.insert(job, uids);
+            }
+        } else {
+            let uids = self.job_uids.entry(job).or_default();
+            uids.insert(pilot.spec.job_uid.clone());
         }
     }
 
@@ -124,6 +136,13 @@ impl TaskCensus {
     ) -> impl Iterator<Item = &'a EndpointTask> + use<'a> {
         let pilots = self.pilots.get(job_uid).into_iter();
         pilots.flat_map(BTreeMap::values).map(Arc::as_ref)
+    }
+
+    /// Returns a pilot that may still run indexes of an earlier array of this name.
+    pub(super) fn predecessor(&self, job: &NamespacedName, uid: &str) -> Option<&EndpointTask> {
+        let earlier = self.job_uids.get(job)?.iter().filter(|other| *other != uid);
+        let mut pilots = earlier.flat_map(|other| self.pilots(other));
+        pilots.find(|pilot| pilot.status.state.is_active())
     }
 
     /// Whether other work than this array's might use the capacity of its pilots.

@@ -387,6 +387,26 @@ fn a_rejected_creation_does_not_hold_up_the_pilots_that_run() {
 }
 
 #[test]
+fn an_array_waits_for_the_pilots_of_a_deleted_namesake() {
+    let mut earlier = array(1, LONG);
+    earlier.run_for(200);
+    let mut pilot = earlier.pilots.values().next().unwrap().task.clone();
+    pilot["metadata"]["name"] = json!("earlier");
+    pilot["spec"]["pilot"]["jobUid"] = json!("another");
+    pilot["status"]["state"] = json!(TaskState::Unreachable);
+
+    let mut cluster = array(4, SHORT);
+    cluster.fixture.put("tasks", pilot);
+    cluster.run_for(2_000);
+    assert_eq!(cluster.created_count, 0);
+    assert_eq!(cluster.reason("ReplicaFailure"), Some("PredecessorRuns"));
+
+    cluster.fixture.remove("tasks", "earlier");
+    cluster.finish();
+    assert_eq!(cluster.status_text("completedIndexes"), "0-3");
+}
+
+#[test]
 fn a_deleted_head_is_created_again_beside_its_old_chunks() {
     let mut cluster = array(4_000, SHORT);
     while cluster.histories.len() < 2 {

@@ -41,7 +41,7 @@ impl ArraySync<'_> {
             .context
             .failure
             .is_some_and(|failure| failure.verb == TransactionVerb::Create);
-        if missing == 0 || is_rejected {
+        if missing == 0 || is_rejected || self.awaits_predecessor() {
             return 0;
         }
         let count = missing
@@ -64,6 +64,20 @@ impl ArraySync<'_> {
             self.plan.operations.push(creation);
         }
         count
+    }
+
+    /// An index must not run beside the same index of a deleted array, whose files it may share.
+    fn awaits_predecessor(&mut self) -> bool {
+        let Some(pilot) = self.census.predecessor(&self.job.key(), self.job.uid()) else {
+            return false;
+        };
+        let message = format!(
+            "pilot {name} of an earlier array of this name may still be running; the array starts \
+             once that has ended: see `stoa why task/{name}`",
+            name = pilot.name()
+        );
+        self.obstacle = Some(("PredecessorRuns", message));
+        true
     }
 
     fn write_pilots(&mut self) {
