@@ -21,10 +21,6 @@ use crate::{data_owner, output};
 const STALE_WARNING: &str = "this snapshot is one server's state without a quorum, so it may be stale. \
     If several servers are left, save from each, and use the one with the highest revision";
 
-const REVOCATION_WARNING: &str = "revocations since this snapshot are undone, and deleted service accounts and role bindings are \
-    back. Once the servers run, repeat each `stoa auth revoke` and deletion. If you do not know them, \
-    `stoa auth rotate-ca`, then `stoa auth rotate-ca --finish`, invalidates all earlier certificates and join tokens";
-
 /// Flags of `snapshot`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -42,6 +38,9 @@ enum SnapshotCommand {
         /// Overwrite the file if it exists
         #[arg(long)]
         overwrite: bool,
+        /// Without a quorum, save one server's state instead of failing
+        #[arg(long, conflicts_with = "from_data_dir")]
+        allow_stale: bool,
         /// Read the data directory of a stopped server instead of contacting the cluster
         #[arg(long, value_name = "DIR")]
         from_data_dir: Option<PathBuf>,
@@ -99,6 +98,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         SnapshotCommand::Save {
             file,
             overwrite,
+            allow_stale,
             from_data_dir,
             pki_dir,
             connect,
@@ -108,7 +108,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             )
             .hint("leave out one of them")),
             Some(dir) => save(&file, overwrite, read_stopped(dir, pki_dir)).await,
-            None => save(&file, overwrite, download(&connect.or(outer))).await,
+            None => save(&file, overwrite, download(&connect.or(outer), allow_stale)).await,
         },
         SnapshotCommand::Verify { file, key_file } => {
             let summary = verify(&file, key_file.as_deref())?;
@@ -171,10 +171,14 @@ async fn save(
     print_summary("saved", file, &summary)
 }
 
-async fn download(connect: &ConnectionFlags) -> CliResult<SnapshotChunks> {
+async fn download(connect: &ConnectionFlags, allow_stale: bool) -> CliResult<SnapshotChunks> {
     let cluster = connect.cluster().await?;
     let response = match cluster.stream(backup::PATH).await {
         Err(error) if matches!(error.code(), Some(503 | 504)) => {
+            if !allow_stale {
+                let hint = "to save this server's state, which may lack acknowledged writes, add --allow-stale";
+                return Err(cluster.to_cli_error(error).hint(hint));
+            }
             let path = format!("{}?{}", backup::PATH, backup::STALE_QUERY);
             let stale = cluster.stream(&path).await;
             stale.inspect(|_| output::warn(&[STALE_WARNING.to_owned()]))
@@ -243,7 +247,10 @@ fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
             to.key_dirs.shared.display()
         )]);
     }
-    output::warn(&[REVOCATION_WARNING.to_owned()]);
+    output::note(
+        "Users' earlier credentials will be refused until you run `stoa recovery keep credentials` \
+         with the server's new kubeconfig.",
+    );
     print_summary("restored", file, &summary)
 }
 
