@@ -6,10 +6,13 @@ pub mod delegation;
 pub mod executor;
 mod fork_watch;
 mod index_meter;
+mod mount_table;
 mod namespace;
 mod oom;
 mod oom_watch;
 pub mod removal;
+mod restore;
+mod sessions;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -18,14 +21,21 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use rustix::fs::{StatVfsMountFlags, statvfs};
-
 pub(crate) use self::fork_watch::ForkWatch;
 pub(super) use self::index_meter::{IndexMeasurement, IndexMeter};
-pub(crate) use self::oom::{memory_cgroup, oom_cause, oom_kills, peak_memory_bytes};
+pub use self::mount_table::{CgroupMount, mounts, problems};
+pub(crate) use self::oom::{
+    memory_cgroup, oom_cause, oom_kills, peak_memory_bytes, shared_bytes_after_oom,
+};
 pub(crate) use self::oom_watch::OomWatch;
-use crate::host_problem::HostProblem;
+pub(super) use self::restore::enter;
+pub(super) use self::sessions::{SessionWatch, prevent_sessions};
+use manifests::kinds::agent::{NO_CPU_LIMIT, NO_MEMORY_LIMIT};
+
 use crate::{CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, settings};
+
+/// The name of the cgroup that holds the parent cgroups of all agents.
+const ALL_RUNS: &str = "stoa";
 
 /// The parent cgroup of all runs, for each usable controller.
 #[derive(Clone, Debug, Default)]
@@ -37,102 +47,6 @@ pub struct Cgroups {
     namespaces_lock: Arc<Mutex<()>>,
 }
 
-/// The mount point of a cgroup controller.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CgroupMount {
-    /// The controller.
-    pub controller: CgroupController,
-    /// The cgroup version of its hierarchy.
-    pub hierarchy: CgroupVersion,
-    /// Its directory.
-    pub path: PathBuf,
-}
-
-/// Finds the controllers in the content of `/proc/self/mounts`. A v1 mount takes precedence,
-/// because a controller mounted there is unavailable in v2.
-fn parse_mounts(text: &str) -> Vec<CgroupMount> {
-    let mut found: Vec<CgroupMount> = Vec::new();
-    let lines = || text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    for fields in lines() {
-        if let [_, path, "cgroup", options, ..] = fields[..] {
-            for controller in CgroupController::ALL {
-                if options.split(',').any(|option| option == controller.name()) {
-                    let path = PathBuf::from(path);
-                    found.push(CgroupMount {
-                        controller,
-                        hierarchy: CgroupVersion::V1,
-                        path,
-                    });
-                }
-            }
-        }
-    }
-    for fields in lines() {
-        if let [_, path, "cgroup2", ..] = fields[..] {
-            let offered = fs::read_to_string(Path::new(path).join("cgroup.controllers"));
-            let offered = offered.unwrap_or_default();
-            for controller in CgroupController::ALL {
-                let known = found.iter().any(|mount| mount.controller == controller);
-                if !known
-                    && offered
-                        .split_whitespace()
-                        .any(|name| name == controller.name())
-                {
-                    let path = PathBuf::from(path);
-                    found.push(CgroupMount {
-                        controller,
-                        hierarchy: CgroupVersion::V2,
-                        path,
-                    });
-                }
-            }
-        }
-    }
-    found
-}
-
-/// Finds the controllers of this host.
-pub fn mounts() -> Vec<CgroupMount> {
-    // Mount paths are not necessarily valid UTF-8.
-    let table = fs::read("/proc/self/mounts").unwrap_or_default();
-    parse_mounts(&String::from_utf8_lossy(&table))
-}
-
-/// Returns what keeps even an agent that runs as root from limiting its tasks. Changes nothing.
-pub fn problems() -> Vec<HostProblem> {
-    let mounts = mounts();
-    let problem = |controller: CgroupController| {
-        let name = controller.name();
-        let Some(mount) = mounts.iter().find(|one| one.controller == controller) else {
-            return Some(HostProblem {
-                reason: "CgroupControllerMissing",
-                message: format!(
-                    "the cgroup controller {name} is missing, so tasks have no {name} limit"
-                ),
-                remedy: format!(
-                    "mount cgroup2 at /sys/fs/cgroup, and boot without cgroup_disable={name} (on \
-                     Raspberry Pi OS, with cgroup_enable={name})"
-                ),
-            });
-        };
-        let flags = statvfs(&mount.path).ok()?.f_flag;
-        let path = mount.path.display();
-        flags
-            .contains(StatVfsMountFlags::RDONLY)
-            .then(|| HostProblem {
-                reason: "CgroupReadOnly",
-                message: format!("{path} is read-only, so tasks have no {name} limit"),
-                remedy: format!(
-                    "run `mount -o remount,rw {path}`, or make the agent's container privileged"
-                ),
-            })
-    };
-    let all = CgroupController::ALL.into_iter();
-    all.filter(|one| !one.is_for_containers())
-        .filter_map(problem)
-        .collect()
-}
-
 impl Cgroups {
     /// Creates `<mount>/stoa/<name>` for every controller.
     pub fn open(mounts: &[CgroupMount], name: &str) -> Self {
@@ -141,7 +55,11 @@ impl Cgroups {
             let mount = mounts.iter().find(|mount| mount.controller == controller);
             let parent = mount
                 .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the controller is not mounted"))
-                .and_then(|mount| Ok((mount.hierarchy, create_parent(mount, name)?)));
+                .and_then(|mount| {
+                    let parent = mount.path.join(ALL_RUNS).join(name);
+                    create_parent(controller, mount.hierarchy, &parent)?;
+                    Ok((mount.hierarchy, parent))
+                });
             match parent {
                 Ok((hierarchy, parent)) => cgroups.parents.push((controller, hierarchy, parent)),
                 // These are not reported as missing. cgroup v2 has neither, and containers only have
@@ -155,6 +73,22 @@ impl Cgroups {
         cgroups
     }
 
+    /// Creates the parent cgroups again if one is missing.
+    fn ensure_parents(&self) {
+        // Without the lock, another thread could use a parent before it has its controllers.
+        let _guard = self.lock_namespaces();
+        let mut parents = self.parents.iter();
+        if parents.any(|(controller, _, dir)| !controller.is_for_containers() && !dir.exists()) {
+            self.create_parents();
+        }
+    }
+
+    fn create_parents(&self) {
+        for (controller, hierarchy, parent) in &self.parents {
+            let _fails_each_run_too = create_parent(*controller, *hierarchy, parent);
+        }
+    }
+
     /// Creates a run's cgroups. `namespace` names the cgroup of its namespace. Returns their directories
     /// and descriptions of the limits that could not be set.
     pub(super) fn prepare(
@@ -163,6 +97,7 @@ impl Cgroups {
         namespace: Option<&str>,
         limits: &CgroupLimits,
     ) -> (Vec<PathBuf>, Vec<String>) {
+        self.ensure_parents();
         let mut directories = Vec::new();
         let mut not_enforced = self.not_enforced.clone();
         for (controller, hierarchy, parent) in &self.parents {
@@ -248,15 +183,6 @@ impl Cgroups {
     }
 }
 
-const NO_CPU_LIMIT: &str = "cpus: no CPU shares or limits";
-const NO_MEMORY_LIMIT: &str = "mem: no memory limit";
-
-/// Whether an entry of `notEnforced` is about CPU or memory limits.
-#[must_use]
-pub fn is_about_limits(note: &str) -> bool {
-    note.starts_with(NO_CPU_LIMIT) || note.starts_with(NO_MEMORY_LIMIT)
-}
-
 fn describe_unenforced(controller: CgroupController, error: &io::Error) -> String {
     let what = match controller {
         CgroupController::Cpu => NO_CPU_LIMIT,
@@ -270,34 +196,37 @@ fn describe_unenforced(controller: CgroupController, error: &io::Error) -> Strin
     format!("{what} ({error})")
 }
 
-fn create_parent(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
-    let parent = mount.path.join("stoa").join(name);
-    if mount.controller.is_for_containers() {
+/// Creates `TOP/stoa/NAME`.
+fn create_parent(
+    controller: CgroupController,
+    hierarchy: CgroupVersion,
+    parent: &Path,
+) -> io::Result<()> {
+    if controller.is_for_containers() {
         // This parent cgroup is created later, for the first run that needs it.
-        return Ok(parent);
+        return Ok(());
     }
-    fs::create_dir_all(&parent)?;
-    if mount.hierarchy == CgroupVersion::V2 {
-        delegation::move_processes_to_leaf(&mount.path)?;
+    fs::create_dir_all(parent)?;
+    if hierarchy == CgroupVersion::V2
+        && let Some(all_runs) = parent.parent()
+        && let Some(top) = all_runs.parent()
+    {
+        delegation::move_processes_to_leaf(top)?;
         // Every ancestor of a cgroup must enable the controller for its children.
-        let all_runs = mount.path.join("stoa");
-        for level in [&mount.path, &all_runs, &parent] {
-            enable_for_children(level, mount.controller)?;
+        for level in [top, all_runs, parent] {
+            enable_for_children(level, controller)?;
         }
-        if mount.controller == CgroupController::Cpu {
+        if controller == CgroupController::Cpu {
             // With the default weight, all runs together would compete as one core does.
             let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
             let limits = CgroupLimits {
                 cpu_request: cores * 1_000,
                 ..CgroupLimits::default()
             };
-            write_settings(
-                &all_runs,
-                &settings(mount.controller, mount.hierarchy, &limits),
-            )?;
+            write_settings(all_runs, &settings(controller, hierarchy, &limits))?;
         }
     }
-    Ok(parent)
+    Ok(())
 }
 
 fn enable_for_children(cgroup: &Path, controller: CgroupController) -> io::Result<()> {
@@ -513,7 +442,7 @@ mod tests {
              cgroup /c/cpuset cgroup rw,cpuset 0 0\ncgroup2 {} cgroup2 rw 0 0\n",
             unified.display()
         );
-        let found = parse_mounts(&text);
+        let found = mount_table::parse_mounts(&text);
         let brief: Vec<_> = found.iter().map(|m| (m.controller, m.hierarchy)).collect();
         assert_eq!(
             brief,

@@ -20,6 +20,7 @@ use super::steps::UserNamespace;
 use super::{cgroup, init, program, script, steps};
 use crate::IsolationStep;
 use crate::container_spec::ProcessPlan;
+use crate::edge::files::run::RunDir;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::{oom_score, resolve};
 use crate::program::NOT_EXECUTABLE;
@@ -30,6 +31,7 @@ const SETUP_FAILED: &str = "cannot prepare the command's process: ";
 /// The state of a forked child that is about to exec a command.
 #[derive(Debug)]
 pub(super) struct LaunchStage {
+    pub(super) dir: RunDir,
     pub(super) plan: ProcessPlan,
     pub(super) single_threaded: SingleThreaded,
     /// The supervisor.
@@ -78,14 +80,16 @@ impl LaunchStage {
         reset_oom_score(&self.plan)?;
         mark_process(&self.plan);
         self.stdio.connect()?;
-        cgroup::container::create(&self.plan)
-            .map_err(|e| io::Error::new(e.kind(), format!("cannot create its cgroups: {e}")))?;
+        cgroup::enter(&self.dir, &self.plan)
+            .map_err(|e| io::Error::new(e.kind(), format!("cannot enter its cgroups: {e}")))?;
         if !self.plan.own_pids && !self.plan.has_image() {
             restore_huge_pages();
             return self.apply_steps_in_place().map(|()| None);
         }
         let users = self.users.as_deref();
-        apply_steps(&self.plan, users, |step| !step.is_per_process())?;
+        apply_steps(&self.plan, users, |step| {
+            !step.is_per_process() && !is_cgroup(step)
+        })?;
         if users.is_some() {
             restore_death_signal(&self.parent)?;
         }
@@ -177,7 +181,13 @@ pub(super) fn fail_setup(error_pipe: &mut PipeWriter, error: &io::Error) -> Exit
 
 /// Returns the message of [`fail_setup`].
 pub(super) fn setup_failure(error: &io::Error) -> String {
-    format!("{SETUP_FAILED}{error}")
+    // The kernel reports its limits on namespaces and mounts as a full disk.
+    let hint = if error.kind() == ErrorKind::StorageFull {
+        "; if the disk has space, the host has reached one of user.max_*_namespaces or fs.mount-max"
+    } else {
+        ""
+    };
+    format!("{SETUP_FAILED}{error}{hint}")
 }
 
 /// Whether [`fail_setup`] has written this message to an error pipe.
@@ -229,6 +239,9 @@ pub(super) fn apply_process_steps(
     users: Option<&UserNamespace>,
 ) -> io::Result<()> {
     restore_huge_pages();
+    if plan.has_image() {
+        steps::limit_image_stack()?;
+    }
     let entered = enter_working_dir(plan);
     apply_steps(plan, users, IsolationStep::is_per_process)?;
     entered.or_else(|_closed_to_root| enter_working_dir(plan))
@@ -306,7 +319,13 @@ pub(super) fn restore_huge_pages() {
 }
 
 fn apply_all(all: &[IsolationStep]) -> io::Result<()> {
-    all.iter().try_for_each(|step| steps::apply(step, None))
+    let mut rest = all.iter().filter(|step| !is_cgroup(step));
+    rest.try_for_each(|step| steps::apply(step, None))
+}
+
+/// [`cgroup::enter`] applies these steps.
+const fn is_cgroup(step: &IsolationStep) -> bool {
+    matches!(step, IsolationStep::Cgroup { .. })
 }
 
 /// Sets the parent-death signal again, because changing the UID clears it. Ignores EPERM, which

@@ -56,6 +56,19 @@ pub fn relocate_pods(data_dir: &AgentDataDir, cgroups: &Cgroups, runs: &mut [Rec
     }
 }
 
+/// Creates the cgroups that systemd has removed at the agent's stop. A supervisor of 0.5.0 cannot.
+pub fn restore_cgroups(cgroups: &Cgroups, runs: &[RecoveredRun]) {
+    let is_supervised =
+        |run: &&RecoveredRun| run.disk_state.claimed && run.disk_state.end.is_none();
+    for run in runs.iter().filter(is_supervised) {
+        if cgroups.is_current(&run.spec.cgroups)
+            && let Err(error) = cgroups.ensure_run(&run.spec)
+        {
+            warn!(run = %run.id, %error, "cannot create the run's cgroups again");
+        }
+    }
+}
+
 /// Makes the copy of an agent's directory forget the original's processes, cgroups and networks.
 pub fn detach_copy(root: &Path) -> io::Result<()> {
     downtime::record_copy(root)?;

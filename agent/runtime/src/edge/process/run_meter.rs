@@ -74,13 +74,16 @@ impl RunMeter {
         self.sample_at_ms
     }
 
-    pub(super) fn sample_if_due(&mut self, cgroups: &[PathBuf]) {
+    /// Returns true if a sample was due.
+    pub(super) fn sample_if_due(&mut self, cgroups: &[PathBuf]) -> bool {
         let now_ms = clock::now_ms();
-        if now_ms >= self.sample_at_ms {
-            let interval_ms = (now_ms - self.started_ms) / AGE_DIVISOR;
-            self.sample_at_ms = now_ms + interval_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX);
-            self.sample(cgroups);
+        if now_ms < self.sample_at_ms {
+            return false;
         }
+        let interval_ms = (now_ms - self.started_ms) / AGE_DIVISOR;
+        self.sample_at_ms = now_ms + interval_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX);
+        self.sample(cgroups);
+        true
     }
 
     fn sample(&mut self, cgroups: &[PathBuf]) {

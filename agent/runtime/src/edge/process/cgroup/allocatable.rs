@@ -2,10 +2,12 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use manifests::resources::{MEM, PIDS, Resources};
 
+use super::namespace::read_number;
 use super::oom_watch::watch_ooms;
 use super::{Cgroups, update_settings};
 use crate::edge::process::usage::{field, read_or_empty};
@@ -72,6 +74,8 @@ pub struct AllocatableLimits {
     all: Cgroups,
     /// Those of the memory and pids controllers.
     parents: Vec<(CgroupController, CgroupVersion, PathBuf)>,
+    /// The inode numbers of the parents. One that has been created again has no limits.
+    inodes: Vec<u64>,
     /// The memory limit that was last written.
     written_bytes: Option<u64>,
     /// cgroup v1 reports a cgroup's own OOMs only through an eventfd.
@@ -88,18 +92,35 @@ impl AllocatableLimits {
         parents
             .retain(|(one, ..)| matches!(one, CgroupController::Memory | CgroupController::Pids));
         let pids = Some(offered.get(PIDS).floor()).filter(|pids| *pids > 0);
-        let oom_events = parents.iter().find_map(|(.., dir)| watch_ooms(dir).ok());
+        // A login session or a container has a limit of its own, which the agent shares with its runs.
+        let above = parents.iter().flat_map(|(.., dir)| dir.ancestors().skip(1));
+        let outer_limits = above.filter_map(|dir| read_number(&dir.join("pids.max")));
+        let available = outer_limits.fold(host_pids_max(), u64::min);
         let mut limits = Self {
             memory_bytes: offered.get(MEM).floor(),
-            pids_max: pids.unwrap_or(u64::MAX).min(host_pids_max() / 10 * 9),
+            pids_max: pids.unwrap_or(u64::MAX).min(available / 10 * 9),
             all: cgroups.clone(),
             parents,
+            inodes: Vec::new(),
             written_bytes: None,
-            oom_events,
+            oom_events: None,
             ooms: 0,
         };
-        limits.take_oom();
+        limits.follow_parents();
         limits
+    }
+
+    /// Starts over if the parent cgroups are new.
+    fn follow_parents(&mut self) {
+        let dirs = self.cgroups();
+        let found = dirs.iter().filter_map(|dir| dir.metadata().ok());
+        let inodes: Vec<u64> = found.map(|dir| dir.ino()).collect();
+        if inodes != self.inodes {
+            self.inodes = inodes;
+            self.written_bytes = None;
+            self.oom_events = dirs.iter().find_map(|dir| watch_ooms(dir).ok());
+            self.take_oom();
+        }
     }
 
     /// Returns the cgroups that hold all runs.
@@ -119,6 +140,7 @@ impl AllocatableLimits {
     /// # Errors
     /// The kernel rejects a value.
     pub fn enforce(&mut self) -> io::Result<()> {
+        self.follow_parents();
         let written = self.write_limits();
         // Their limits are a part of the one that was just written.
         self.all.reconcile_namespaces();
@@ -208,6 +230,19 @@ mod tests {
         assert_eq!((pinned.memory_bytes, pinned.kernel_bytes), (800, 700));
         let cached = UnreclaimableUsage::read_with(&cgroups, || 5_000);
         assert_eq!((cached.memory_bytes, cached.kernel_bytes), (100, 0));
+    }
+
+    #[test]
+    fn the_agent_keeps_a_tenth_of_the_process_ids_of_its_own_cgroup() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("pids.max"), "1000").unwrap();
+        let parent = root.path().join("stoa/a1");
+        let cgroups = Cgroups {
+            parents: vec![(CgroupController::Pids, CgroupVersion::V2, parent)],
+            ..Cgroups::default()
+        };
+        let limits = AllocatableLimits::new(&cgroups, &Resources::default());
+        assert_eq!(limits.pids_max, 900);
     }
 
     #[test]

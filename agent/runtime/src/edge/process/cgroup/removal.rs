@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::{Cgroups, destroy};
+use super::{ALL_RUNS, Cgroups, destroy};
 use crate::edge::files::run::RunDir;
 use crate::edge::process::{follow, freezer};
 
@@ -45,7 +45,7 @@ pub fn remove_all(data_dir: &Path, suffix: &str) -> io::Result<()> {
             let text = format!("the processes in {} do not exit", parent.display());
             return Err(io::Error::other(text));
         }
-        if let Some(shared) = parent.parent().filter(|it| it.ends_with("stoa")) {
+        if let Some(shared) = parent.parent().filter(|it| it.ends_with(ALL_RUNS)) {
             let _has_other_agents = fs::remove_dir(shared);
         }
     }

@@ -19,22 +19,24 @@ use rustix::process::{Signal, WaitOptions, kill_process, waitpid};
 
 use super::launcher::{EVENT_BYTES_MAX, IndexEvent, LauncherStage};
 use super::output::IndexOutput;
+use super::temporary::TemporaryFiles;
 use crate::container_spec::ProcessPlan;
 use crate::edge::files::item_list::{ItemError, ItemList};
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::raw::{self, ChildWait, ReapedChild};
 use crate::edge::kernel::{clock, procs, signals};
+use crate::edge::process::cgroup::SessionWatch;
 use crate::edge::process::container::{ContainerProcess, ContainerTermination};
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::launch::{LaunchStage, LaunchStdio};
 use crate::edge::process::pid_namespace::PidNamespaces;
 use crate::edge::process::process_set::ForkedChild;
 use crate::edge::process::run_meter::ProcessUsage;
-use crate::edge::process::steps::{UserNamespace, remount_sent_files};
+use crate::edge::process::steps::{self, UserNamespace, remount_sent_files};
 use crate::edge::process::{cgroup, kill};
 use crate::pilot::IndexRunId;
-use crate::{IsolationStep, RunSpec, Started};
+use crate::{IsolationStep, RunSpec, Started, UnsharedNamespace};
 
 /// The supervisor's child, and what it takes to fork one.
 #[derive(Debug)]
@@ -51,6 +53,10 @@ pub(super) struct IndexStarter<'a> {
     /// The socket to the launcher, until that closes it.
     socket: Option<OwnedFd>,
     buffer: Vec<u8>,
+    /// The namespaces of the child that has ended last, until its index has been measured.
+    pub(super) ended_namespaces: Vec<File>,
+    pub(super) temporary: TemporaryFiles,
+    sessions: SessionWatch,
 }
 
 impl<'a> IndexStarter<'a> {
@@ -73,6 +79,9 @@ impl<'a> IndexStarter<'a> {
             child: None,
             socket: None,
             buffer: vec![0; EVENT_BYTES_MAX],
+            ended_namespaces: Vec::new(),
+            temporary: TemporaryFiles::default(),
+            sessions: SessionWatch::start(),
         })
     }
 
@@ -88,6 +97,12 @@ impl<'a> IndexStarter<'a> {
         Some(self.child.as_ref()?.pid.as_raw_pid())
     }
 
+    /// Moves the processes of the running index that are in a login session back.
+    pub(super) fn check_sessions(&mut self) {
+        let launcher = self.launcher_pid().map(|pid| (pid, &self.plan));
+        self.sessions.check(launcher.into_iter());
+    }
+
     /// Whether the launcher has isolated itself, or none is needed.
     pub(super) fn is_ready(&self) -> bool {
         let is_isolated =
@@ -101,6 +116,12 @@ impl<'a> IndexStarter<'a> {
 
     pub(super) fn index_plan(&self, id: IndexRunId, item: &str) -> ProcessPlan {
         self.plan.for_index(id, item, self.script())
+    }
+
+    /// Whether every index executes the same program, so that none can be to blame if it is missing.
+    pub(super) fn has_fixed_program(&self) -> bool {
+        let program = self.plan.command.first();
+        program.is_some_and(|program| !program.contains('\0'))
     }
 
     /// Returns the item of an index, which is empty in an array without items. The inner error fails
@@ -132,7 +153,12 @@ impl<'a> IndexStarter<'a> {
         let kind = SocketType::SEQPACKET;
         let (own, socket) = socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)?;
         self.socket = Some(own);
-        let stage = self.fork(self.plan.clone(), output)?;
+        // The launcher inherits its IPC namespace, so that this process sees what indexes leave there.
+        let mut plan = self.plan.clone();
+        for step in plan.steps.extract_if(.., |step| is_ipc(step)) {
+            steps::apply(&step, None)?;
+        }
+        let stage = self.fork(plan, output)?;
         Ok(stage.map(|stage| {
             ForkedChild::Launcher(Box::new(LauncherStage {
                 stage,
@@ -140,6 +166,15 @@ impl<'a> IndexStarter<'a> {
                 script: self.script().cloned(),
             }))
         }))
+    }
+
+    /// Notes what the launcher's temporary directories have before the first index.
+    pub(super) fn note_temporary_files(&mut self) -> io::Result<()> {
+        if self.uses_launcher() {
+            let has_own_ipc = self.plan.steps.iter().any(is_ipc);
+            self.temporary = TemporaryFiles::open(&self.plan, has_own_ipc)?;
+        }
+        Ok(())
     }
 
     /// Starts an index. In a forked child, returns its role.
@@ -173,6 +208,7 @@ impl<'a> IndexStarter<'a> {
         let Some(pid) = PidNamespaces::default().fork(&plan, self.dir, self.single_threaded)?
         else {
             return Ok(Some(LaunchStage {
+                dir: self.dir.clone(),
                 plan,
                 single_threaded: self.single_threaded,
                 parent: Rc::clone(&self.this_process),
@@ -207,6 +243,9 @@ impl<'a> IndexStarter<'a> {
         };
 
         let status = ProcessExit::from(&reaped);
+        if let Some(child) = &mut self.child {
+            self.ended_namespaces = std::mem::take(&mut child.namespaces);
+        }
         if let Some(mut child) = self.child.take()
             && !self.uses_launcher()
         {
@@ -244,6 +283,7 @@ impl<'a> IndexStarter<'a> {
             return None;
         }
         if child.message.is_empty() {
+            child.hold_namespaces(&self.plan);
             return (!uses_launcher).then(|| IndexEvent::Started(child.pid.as_raw_pid()));
         }
         let message = String::from_utf8_lossy(&child.message).into_owned();
@@ -322,4 +362,8 @@ impl<'a> IndexStarter<'a> {
             let _reaped_later = retry_on_intr(|| waitpid(Some(child.pid), WaitOptions::empty()));
         }
     }
+}
+
+fn is_ipc(step: &IsolationStep) -> bool {
+    matches!(step, IsolationStep::Namespaces { of } if *of == [UnsharedNamespace::Ipc])
 }
