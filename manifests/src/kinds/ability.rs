@@ -41,10 +41,12 @@ pub enum Ability {
     Pilots,
     /// Mounts the files that `submission.files` names.
     SentFiles,
+    /// Sets `spec.rlimits`.
+    Rlimits,
 }
 
 impl Ability {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -60,6 +62,7 @@ impl Ability {
         Self::Evictions,
         Self::Pilots,
         Self::SentFiles,
+        Self::Rlimits,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -81,6 +84,7 @@ impl Ability {
             Self::Evictions => "Evictions",
             Self::Pilots => "Pilots",
             Self::SentFiles => "SentFiles",
+            Self::Rlimits => "Rlimits",
         }
     }
 }
@@ -104,6 +108,7 @@ impl fmt::Display for Ability {
             Self::Evictions => "act on `status.eviction`",
             Self::Pilots => "run the indexes of an array",
             Self::SentFiles => "mount sent files",
+            Self::Rlimits => "set rlimits",
         })
     }
 }
@@ -189,6 +194,7 @@ impl AbilitySet {
             ),
             (Ability::Submissions, spec.submission.is_some()),
             (Ability::Pilots, spec.pilot.is_some()),
+            (Ability::Rlimits, !spec.rlimits.is_empty()),
             (
                 Ability::SentFiles,
                 submission.is_some_and(|submission| submission.files.is_some()),
@@ -292,6 +298,10 @@ mod tests {
             ),
             (json!({"namespaceUid": 2000}), Some(Ability::NamespaceUser)),
             (json!({"user": "web"}), Some(Ability::Users)),
+            (
+                json!({"rlimits": [{"resource": "CORE"}]}),
+                Some(Ability::Rlimits),
+            ),
             (json!({"securityContext": filtered}), Some(Ability::Seccomp)),
         ] {
             let needed = AbilitySet::required_by(&serde_json::from_value(spec.clone()).unwrap());

@@ -18,6 +18,7 @@ impl Task {
             && !has_devices
             && spec.network.is_none()
             && spec.submission.is_none()
+            && spec.rlimits.is_empty()
             && self.run_time_limit().is_none()
     }
 }

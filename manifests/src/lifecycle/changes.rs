@@ -111,6 +111,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ..restarts("resources")
     },
     restarts("limits"),
+    restarts("rlimits"),
     restarts("image"),
     restarts("args"),
     restarts("workingDir"),
@@ -231,6 +232,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
     SpecChangeRule {
         note: "The server sets it when the task is created, and when its process changes.",
         ..immutable("Task", "namespaceUid")
+    },
+    SpecChangeRule {
+        note: "The server sets it when the task is created, and when its process changes.",
+        ..immutable("Task", "namespaceIdentity")
     },
     SpecChangeRule {
         kind: "TaskGroup",

@@ -94,6 +94,7 @@ fn hash_container_fields(spec: &TaskSpec, hash: &mut Fnv) {
     field("user", to_string(&spec.user));
     field("securityContext", to_string(&spec.security_context));
     field("hostUsers", to_string(&spec.host_users));
+    field("rlimits", to_string(&spec.rlimits));
     field("initProcess", to_string(&spec.init_process));
     field("namespaceUser", to_string(&spec.namespace_user));
     field("submitter", to_string(&spec.submitter));

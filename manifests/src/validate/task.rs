@@ -10,6 +10,8 @@ mod users;
 
 mod storage;
 
+mod rlimits;
+
 pub(super) use self::typed::without_empty;
 use super::env::variable_name;
 use super::{SemanticValidator, ValueAtPath};

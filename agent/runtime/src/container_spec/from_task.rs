@@ -80,6 +80,7 @@ impl RunContainers {
             run_max_ms: time_limit.map(|span| span.ms()),
             submission: spec.submission.clone().map(without_ciphertext),
             pod: spec.pod.clone(),
+            rlimits: spec.rlimits.clone(),
             mesos: mesos.map(|own| own.container.clone().unwrap_or_default()),
             creates_host_paths: info.is_some_and(|info| info["container"]["type"] == "DOCKER"),
         })
@@ -137,15 +138,27 @@ fn csi_claims(task: &Task) -> BTreeMap<String, String> {
     claims.collect()
 }
 
-/// Returns the volume for the `/dev/shm` that the containers of a Pod share. It has containerd's size.
+/// Returns the volume for a `/dev/shm` that outlives one container.
 fn shm_volume(spec: &TaskSpec) -> Option<Volume> {
+    if spec.pod.as_ref().is_some_and(|pod| pod.host_ipc) {
+        return None;
+    }
     let has_images = spec.containers.iter().any(|one| one.image.is_some());
-    let is_shared = has_images && !spec.pod.as_ref()?.host_ipc;
-    is_shared.then(|| Volume {
+    let has_several = spec.containers.len() > 1 || !spec.init_containers.is_empty();
+    let is_lasting = has_several || spec.pod.is_some() || spec.pilot.is_some();
+    let size_limit = if has_images && spec.pod.is_some() {
+        // As under containerd.
+        Some(Quantity("64Mi".to_owned()))
+    } else if is_lasting && spec.runs_as_namespace_user() {
+        None
+    } else {
+        return None;
+    };
+    Some(Volume {
         name: SHM_VOLUME.to_owned(),
         empty_dir: Some(EmptyDirVolumeSource {
             medium: Some("Memory".to_owned()),
-            size_limit: Some(Quantity("64Mi".to_owned())),
+            size_limit,
         }),
         ..Volume::default()
     })
@@ -289,6 +302,7 @@ mod tests {
             ("livenessProbe", probe),
             ("lifecycle", json!({"stopSignal": "SIGINT"})),
             ("maxRunTime", json!("1h")),
+            ("rlimits", json!([{"resource": "CORE"}])),
             ("initContainers", json!([{"name": "i"}])),
             ("containers", json!([{"name": "c"}])),
         ] {

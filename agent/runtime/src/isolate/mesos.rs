@@ -51,12 +51,14 @@ impl PlanContext<'_> {
         self.mesos_settings()?.host_ipc
     }
 
+    /// Only a Mesos task can have the permission to raise a hard limit.
     pub(super) fn rlimit_steps(&self) -> impl Iterator<Item = IsolationStep> {
-        self.mesos_settings().into_iter().flat_map(|own| {
-            let may_raise = own.may_raise_rlimits;
-            let limits = own.rlimits.iter().copied();
-            limits.map(move |limit| IsolationStep::Rlimit { limit, may_raise })
-        })
+        let (limits, may_raise) = match self.mesos_settings() {
+            Some(own) => (&own.rlimits, own.may_raise_rlimits),
+            None => (&self.pod.rlimits, false),
+        };
+        let limits = limits.iter().copied();
+        limits.map(move |limit| IsolationStep::Rlimit { limit, may_raise })
     }
 
     /// Adds the task's user of the host and its ambient capabilities. As in Mesos, that user keeps

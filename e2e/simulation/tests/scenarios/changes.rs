@@ -44,6 +44,7 @@ impl SpecChangeFixture {
             "Seccomp",
             "Attach",
             "Submissions",
+            "Rlimits",
         ];
         let patch = json!({ "status": { "abilities": abilities } });
         for agent in ["n1", "n2"] {
@@ -96,6 +97,7 @@ fn different_value(field: &str) -> Value {
         "env" => json!({ "A": "b" }),
         "resources" => json!({ "cpus": "2" }),
         "limits" => json!({ "mem": "2Gi" }),
+        "rlimits" => json!([{ "resource": "CORE" }]),
         "constraints" => json!([rack]),
         "priority" => json!(7),
         "bid" => json!(2.5),

@@ -82,6 +82,7 @@ pub(super) fn validate(
         unsupported_fields(causes, path, container);
         hooks(causes, path, container);
     }
+    super::rlimits::validate(causes, &spec.field("rlimits").path, task);
     // Only a container with an image has a process 1 of its own.
     if task.init_process.is_some() && processes.iter().all(|(.., one)| one.image.is_none()) {
         let reason = "applies only to images; leave it out";

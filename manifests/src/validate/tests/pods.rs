@@ -266,6 +266,22 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
             "spec.hostUsers: Invalid value: false: a user namespace needs an image",
         ),
         (
+            json!({"rlimits": [{"resource": "STACK", "soft": 2, "hard": 1}]}),
+            "spec.rlimits[0].soft: Invalid value: 2: must not exceed hard",
+        ),
+        (
+            json!({"rlimits": [{"resource": "CORE", "soft": -1}]}),
+            "spec.rlimits[0].soft: Invalid value: -1: must not be negative",
+        ),
+        (
+            json!({"rlimits": [{"resource": "NOFILE", "soft": 64}]}),
+            "spec.rlimits[0].soft: Invalid value: 64: the number of open files",
+        ),
+        (
+            json!({"rlimits": [{"resource": "CORE"}, {"resource": "CORE"}]}),
+            "spec.rlimits[1].resource: Invalid",
+        ),
+        (
             json!({"initProcess": false}),
             "spec.initProcess: Invalid value: false: applies only to images",
         ),

@@ -16,6 +16,7 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 use rustix::process::{Pid, chdir, getpid, set_child_subreaper, setsid};
 use serde::{Deserialize, Serialize};
 
+use crate::IsolationStep;
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::exec::ExecArguments;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
@@ -24,7 +25,7 @@ use crate::edge::kernel::signals::SignalRelay;
 use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::launch::{self, LaunchStage};
 use crate::edge::process::run_meter::ProcessUsage;
-use crate::edge::process::{program, script};
+use crate::edge::process::{program, script, steps};
 use crate::pilot::IndexRunId;
 use crate::script::ScriptPlan;
 
@@ -65,6 +66,8 @@ pub(in crate::edge::process) struct LauncherStage {
 struct Launcher {
     /// The pilot's plan, without the steps that have been applied.
     plan: ProcessPlan,
+    /// Each index sets these itself. The launcher's CPU time, for one, adds up over all indexes.
+    rlimits: Vec<IsolationStep>,
     script: Option<Script>,
     socket: OwnedFd,
     /// The sandbox's parent, if the working directory is among sent files.
@@ -85,6 +88,8 @@ impl LauncherStage {
     /// Isolates this process, and starts indexes until the supervisor closes the socket. The end of
     /// the stage's error pipe tells the supervisor that the launcher is ready.
     pub(in crate::edge::process) fn run(mut self) -> io::Result<ExitCode> {
+        let is_rlimit = |step: &mut IsolationStep| matches!(step, IsolationStep::Rlimit { .. });
+        let rlimits = self.stage.plan.steps.extract_if(.., is_rlimit).collect();
         let this_process = match self.isolate() {
             Ok(this_process) => this_process,
             Err(error) => return Ok(launch::fail_setup(&mut self.stage.error_pipe, &error)),
@@ -95,6 +100,7 @@ impl LauncherStage {
                 steps: Vec::new(),
                 ..self.stage.plan.clone()
             },
+            rlimits,
             script: self.script,
             socket: self.socket,
             this_process,
@@ -230,9 +236,12 @@ impl Launcher {
         })
     }
 
-    /// Runs in the command's process, and allocates no memory unless the launcher has died.
+    /// Runs in the command's process, and allocates no memory unless it fails.
     fn detach(&self) -> io::Result<()> {
         setsid()?;
+        for step in &self.rlimits {
+            steps::apply(step, None)?;
+        }
         launch::restore_death_signal(&self.this_process)
     }
 

@@ -1,9 +1,26 @@
-//! Sets the rlimits of a Mesos task.
+//! Sets the rlimits of a task.
 
 use std::io::{self, ErrorKind};
 
 use manifests::kinds::{MesosRlimit, MesosRlimitResource};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The soft limit of the stack under containerd.
+const IMAGE_STACK_BYTES: u64 = 8 << 20;
+
+/// Gives an image's program the stack that it has elsewhere. With the agent's unlimited one, glibc
+/// would give each thread only 2 MiB.
+pub(in crate::edge::process) fn limit_image_stack() -> io::Result<()> {
+    let inherited = getrlimit(Resource::Stack);
+    if inherited.current.is_some() {
+        return Ok(());
+    }
+    let limit = Rlimit {
+        current: Some(IMAGE_STACK_BYTES),
+        ..inherited
+    };
+    Ok(setrlimit(Resource::Stack, limit)?)
+}
 
 /// Sets both limits. Unless `may_raise`, the hard limit must not exceed the current one.
 pub(super) fn set(limit: MesosRlimit, may_raise: bool) -> io::Result<()> {
@@ -13,7 +30,11 @@ pub(super) fn set(limit: MesosRlimit, may_raise: bool) -> io::Result<()> {
         && !may_raise
         && maximum.is_none_or(|wanted| wanted > allowed)
     {
-        let message = format!("a hard limit above {allowed} needs the permission capabilities");
+        let message = format!(
+            "the agent's own hard limit is {allowed}; lower the task's, or have an administrator \
+             raise it in the agent's unit. Only a Mesos task with the permission capabilities may \
+             exceed it"
+        );
         return Err(io::Error::new(ErrorKind::PermissionDenied, message));
     }
     Ok(setrlimit(resource, Rlimit { current, maximum })?)

@@ -5,11 +5,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::gpu::GpuSelector;
 use manifests::kinds::submission::Submission;
-use manifests::kinds::{PodGang, PodSettings, Uri};
+use manifests::kinds::{MesosRlimit, PodGang, PodSettings, Uri};
 use manifests::workload::{
     COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY, PEERS_ANNOTATION,
 };
 use manifests::{codec, names, validate};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::kinds::causes::FieldCauses;
@@ -25,6 +26,7 @@ pub(crate) struct PodAnnotations {
     pub(super) expected_duration: Option<Span>,
     pub(super) job_deadline: Option<Span>,
     pub(super) uris: Vec<Uri>,
+    pub(super) rlimits: Vec<MesosRlimit>,
     pub(super) gang: Option<PodGang>,
     pub(super) gpu_selector: Option<Box<GpuSelector>>,
     pub(super) index: Option<u32>,
@@ -41,10 +43,11 @@ impl PodAnnotations {
     pub(crate) const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
     pub(crate) const REVOCABLE: &str = "stoa.dev/revocable";
     pub(crate) const URIS: &str = "stoa.dev/uris";
+    pub(crate) const RLIMITS: &str = "stoa.dev/rlimits";
     pub(crate) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
-    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 12] = [
+    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 13] = [
         Submission::ANNOTATION,
         PEERS_ANNOTATION,
         GpuSelector::MODEL_ANNOTATION,
@@ -52,6 +55,7 @@ impl PodAnnotations {
         Self::POOL,
         Self::REVOCABLE,
         Self::URIS,
+        Self::RLIMITS,
         Self::HOST_PORTS,
         PodGang::NAME_ANNOTATION,
         PodGang::SIZE_ANNOTATION,
@@ -142,7 +146,8 @@ impl PodAnnotations {
                 self.is_retry |= key == INDEX_FAILURES_KEY && text != "0";
                 self.earlier_pods = self.earlier_pods.saturating_add(text.parse().unwrap_or(0));
             }
-            Submission::ANNOTATION => self.submission = Some(parse_submission(text)?),
+            Submission::ANNOTATION => self.submission = Some(parse_task_field("submission", text)?),
+            Self::RLIMITS => self.rlimits = parse_task_field("rlimits", text)?,
             GpuSelector::MODEL_ANNOTATION => {
                 check_task_fields(json!({"gpuSelector": {"model": text}}))?;
                 self.gpu_selector.get_or_insert_default().model = Some(text.to_owned());
@@ -182,10 +187,11 @@ fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
     codec::from_value(&uris).map_err(|error| error.to_string())
 }
 
-fn parse_submission(text: &str) -> Result<Box<Submission>, String> {
-    let submission: Value = codec::from_str(text).map_err(|error| error.to_string())?;
-    check_task_fields(json!({"submission": submission}))?;
-    codec::from_value(&submission).map_err(|error| error.to_string())
+/// Parses the JSON of a field of a Task's spec.
+fn parse_task_field<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, String> {
+    let value: Value = codec::from_str(text).map_err(|error| error.to_string())?;
+    check_task_fields(json!({name: value}))?;
+    codec::from_value(&value).map_err(|error| error.to_string())
 }
 
 /// Returns the first error of a Task with these fields in its spec.
