@@ -34,6 +34,8 @@ pub(crate) struct ExecFailure {
     pub is_directory: bool,
     /// Whether the file's mode has an execute bit.
     pub is_executable: bool,
+    /// Whether its file system is mounted `noexec`.
+    pub is_on_noexec_mount: bool,
     /// The names of the file's capabilities that the process cannot get, if there are any.
     pub missing_capabilities: Option<String>,
     /// The first bytes of the file, if it is readable.
@@ -155,6 +157,12 @@ impl ExecFailure {
                 | ExecutableFormat::Text
                 | ExecutableFormat::Other => error.clone(),
             };
+        }
+        if self.is_on_noexec_mount {
+            return format!(
+                "the file system of {file} is mounted noexec; an administrator can remount it with \
+                 the option exec"
+            );
         }
         if !self.is_executable {
             return format!("{file} has no execute permission; give it one with: chmod +x {file}");

@@ -6,7 +6,7 @@ use std::path::Path;
 use runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
 use runtime::edge::files::disk_space::measure;
 use runtime::edge::kernel::clock::is_synchronised;
-use runtime::edge::kernel::host::features;
+use runtime::edge::kernel::host::{features, is_noexec};
 use runtime::edge::kernel::selinux::SelinuxMode;
 use runtime::edge::process::cgroup;
 use runtime::host_problem::HostProblem;
@@ -118,6 +118,24 @@ pub(super) fn disk(dir: &Path, keep_free_bytes: u64) -> HostFinding {
         Some(DiskShortage::Space) => failed(&format!("has only {free}"), "free some space"),
         Some(DiskShortage::Inodes) => failed("is short of inodes", "delete files"),
     }
+}
+
+/// Warns if tasks could not run programs from the agent's data directory.
+pub(super) fn noexec(dir: &Path) -> Vec<HostFinding> {
+    if !dir
+        .ancestors()
+        .find(|dir| dir.exists())
+        .is_some_and(is_noexec)
+    {
+        return Vec::new();
+    }
+    let message = format!(
+        "the file system of {} is mounted noexec, so programs in sandboxes and volumes cannot run",
+        dir.display()
+    );
+    let remedy =
+        "bind-mount that directory on itself with the option exec, or choose another data-dir";
+    vec![Warning.finding("disk", message, remedy)]
 }
 
 /// Reports what the agent lacks to give a volume its own file system.

@@ -10,9 +10,10 @@ use rustix::fs::getxattr;
 use rustix::io::Errno;
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 
-use super::steps;
+use super::{cgroup, steps};
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::exec::ExecArguments;
+use crate::edge::kernel::host;
 use crate::program::{ExecFailure, NOT_EXECUTABLE, NOT_FOUND};
 use crate::{IsolationStep, capability, program};
 
@@ -70,8 +71,10 @@ pub(super) fn exec_strings(
     plan: &ProcessPlan,
     argv0: Option<&String>,
 ) -> io::Result<(Vec<CString>, Vec<CString>)> {
-    let mut variables: Vec<String> = plan
-        .env
+    let env = plan.env.iter();
+    let mut env = env.map(|(name, value)| (&**name, &**value)).collect();
+    cgroup::prevent_sessions(plan, &mut env);
+    let mut variables: Vec<String> = env
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
@@ -173,6 +176,7 @@ fn inspect(file: &str, error: &io::Error) -> Option<ExecFailure> {
         is_directory: found.as_ref().is_some_and(fs::Metadata::is_dir),
         // A file that cannot be inspected may still be executable.
         is_executable: found.is_none_or(|found| found.permissions().mode() & 0o111 != 0),
+        is_on_noexec_mount: host::is_noexec(Path::new(file)),
         missing_capabilities: missing_capabilities(file, error),
         head: read_prefix(Path::new(file)),
     })

@@ -20,18 +20,22 @@ use rustix::thread::{
 };
 
 use super::identity;
+use crate::edge::files::user_ids::claimed_ids;
 use crate::edge::kernel::fork::SingleThreaded;
-use crate::edge::kernel::raw;
+use crate::edge::kernel::{id_map, raw, subordinate_ids};
 
 /// Number of UIDs, and of GIDs, per run.
 const RANGE_SIZE: u32 = 1 << 16;
 
+/// The lowest host ID that a run can have. A run that 0.5.0 has started may be below `FIRST_ID`.
+const ID_MIN: u32 = 0x7000_0000;
+
 /// The first host ID of the first ID range. It is above the IDs that `useradd` and systemd assign
-/// to containers.
-const FIRST_ID: u32 = 0x7000_0000;
+/// to containers, and those that SSSD and FreeIPA give a directory's users.
+const FIRST_ID: u32 = 0x7739_0000;
 
 /// Number of ranges between `FIRST_ID` and the IDs that systemd reserves just below 2^31.
-const RANGE_COUNT: u32 = 4_094;
+const RANGE_COUNT: u32 = 2_245;
 
 /// An open user namespace.
 #[derive(Debug)]
@@ -64,7 +68,12 @@ impl UserNamespace {
         drop(done);
         let ended = waitpid(Some(child), WaitOptions::empty())?;
         if let Some(errno @ 1..) = ended.and_then(|(_, status)| status.exit_status()) {
-            return Err(io::Error::from_raw_os_error(errno));
+            let error = io::Error::from_raw_os_error(errno);
+            return Err(if error.kind() == io::ErrorKind::StorageFull {
+                io::Error::other("the host has reached its sysctl user.max_user_namespaces")
+            } else {
+                error
+            });
         }
         Ok(Self {
             namespace: namespace?,
@@ -78,12 +87,21 @@ impl UserNamespace {
         let namespace = File::open(format!("/proc/{pid}/ns/user"))?;
         let map = fs::read_to_string(format!("/proc/{pid}/uid_map"))?;
         let first = map.split_whitespace().nth(1).and_then(|id| id.parse().ok());
-        let first = first.filter(|first| *first >= FIRST_ID);
+        let first = first.filter(|first| *first >= ID_MIN);
         Ok(Self {
             namespace,
             root_id: first.ok_or_else(|| {
                 io::Error::other("the process is not in the run's user namespace")
             })?,
+            _claim: None,
+        })
+    }
+
+    /// Opens the namespace that a process has entered with [`enter_private`].
+    pub(in crate::edge::process) fn private_of(pid: i32) -> io::Result<Self> {
+        Ok(Self {
+            namespace: File::open(format!("/proc/{pid}/ns/user"))?,
+            root_id: 0,
             _claim: None,
         })
     }
@@ -113,6 +131,22 @@ impl UserNamespace {
     }
 }
 
+/// Enters a user namespace with this process's IDs: that of the running command, or else a new one.
+///
+/// The kernel charges a namespace's inotify instances, pending signals and the like to its owner too, who
+/// may also inspect its processes. So the owner is neither root nor the tenant's user `id`, but an ID
+/// that stands for that user and that no process has.
+pub(super) fn enter_private(id: u32, running: Option<&UserNamespace>) -> io::Result<()> {
+    if let Some(running) = running {
+        let kind = Some(LinkNameSpaceType::User);
+        return Ok(move_into_link_name_space(running.namespace(), kind)?);
+    }
+    // An agent in a container may lack that ID.
+    set_effective_ids(id_map::file_owner(id | (1 << 31)).unwrap_or(0))?;
+    subordinate_ids::enter_unchanged()?;
+    set_effective_ids(0)
+}
+
 fn set_effective_ids(id: u32) -> io::Result<()> {
     set_thread_res_gid(None, Gid::from_raw(id), None)?;
     set_thread_res_uid(None, Uid::from_raw(id), None)?;
@@ -129,15 +163,28 @@ fn set_effective_ids(id: u32) -> io::Result<()> {
 fn reserve_range() -> io::Result<(u32, UnixDatagram)> {
     for step in 0..RANGE_COUNT {
         let first = FIRST_ID + (process::id() + step) % RANGE_COUNT * RANGE_SIZE;
-        let name = SocketAddr::from_abstract_name(format!("stoa/users/{first}"))?;
-        match UnixDatagram::bind_addr(&name) {
-            Err(e) if e.kind() == ErrorKind::AddrInUse => {}
-            bound => return Ok((first, bound?)),
+        let claim = match UnixDatagram::bind_addr(&range_address(first)?) {
+            Err(e) if e.kind() == ErrorKind::AddrInUse => continue,
+            bound => bound?,
+        };
+        // An account claims its uid before it looks for this socket, so one of the two sees the other.
+        if !claimed_ids().any(|id| (first..first + RANGE_SIZE).contains(&id)) {
+            return Ok((first, claim));
         }
     }
     Err(io::Error::other(format!(
         "all {RANGE_COUNT} ID ranges are in use by other tasks"
     )))
+}
+
+/// Whether the user namespace of a run has this host ID.
+pub(in crate::edge::process) fn is_mapped(id: u32) -> io::Result<bool> {
+    let address = range_address(id - id % RANGE_SIZE)?;
+    Ok(id >= ID_MIN && UnixDatagram::unbound()?.connect_addr(&address).is_ok())
+}
+
+fn range_address(first: u32) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("stoa/users/{first}"))
 }
 
 /// Writes the UID and GID maps of a process's new user namespace, and opens the namespace.
