@@ -1,5 +1,5 @@
 //! Tests of what Stoa does on its hosts: containers, devices, the packets of Services, a cluster of
-//! several hosts, a reference platform, a lab, and a short soak test.
+//! several hosts, a reference platform, a lab, systemd, and a short soak test.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         multi_host::trial(),
         trials::platform(),
         trials::lab(),
+        trials::systemd(),
         services::trial(),
         soak::trial(),
     ];

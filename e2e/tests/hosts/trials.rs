@@ -1,4 +1,4 @@
-//! Runs the trials that build a cluster of several hosts: the reference platform, and a lab.
+//! Runs the trials that build hosts in namespaces: the reference platform, a lab, and a host with systemd.
 
 use std::process::Command;
 
@@ -27,6 +27,20 @@ pub(crate) fn lab() -> Trial {
     };
     need.trial("lab::jobs_run_as_their_owners_on_their_gpus", |_| {
         run("lab.py")
+    })
+}
+
+/// The package's units, with restarts, logins and a reboot.
+pub(crate) fn systemd() -> Trial {
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    let files = host::repository_root().join(target).join("systemd/root");
+    let need = match namespaces::unavailable_reason() {
+        Some(reason) => Prerequisite::missing(&reason),
+        None if files.is_dir() => Prerequisite::program("busybox"),
+        None => Prerequisite::missing("`.ci/systemd` provides systemd 254 or later"),
+    };
+    need.trial("systemd::tasks_outlive_restarts_and_logouts", |_| {
+        run("systemd.py")
     })
 }
 
