@@ -187,6 +187,7 @@ impl ApiEngine {
     /// # Errors
     /// A client error, or a server-side failure.
     pub(crate) async fn call(&self, call: ResourceCall) -> Result<EngineReply, StatusError> {
+        self.check_kubectl_drain(&call)?;
         let mut reply = self.dispatch(&call).await?;
         self.mention_non_pod_tasks(&call, &mut reply);
         if let EngineReply::Object { warnings, .. } = &mut reply
@@ -343,6 +344,8 @@ impl ApiEngine {
             ..WriteRequest::from_transaction(&call)
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            staged.may_omit_managed_fields =
+                call.params.flag(client::transaction::OMIT_MANAGED_FIELDS);
             transaction::run(staged, &parsed, context)
         };
         let committed = self.write(&request, &plan).await?;

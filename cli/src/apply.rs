@@ -1,14 +1,21 @@
 //! Applies manifests: creates missing objects and patches those that differ.
+//!
+//! A file is one transaction wherever it fits into one. Otherwise `check` looks for invalid objects,
+//! and `steps` writes them in order until the first error.
 
-mod atomic;
+mod plan;
+
+mod transaction;
+
+mod rejection;
 
 mod check;
+
+mod steps;
 
 mod dependencies;
 
 mod managed_fields;
-
-mod ordered;
 
 mod pipeline;
 
@@ -18,9 +25,11 @@ mod server;
 
 use apiserver::apply_order::{self, ApplyObject, ApplyResource};
 use manifests::kinds::API_VERSION;
+use objects::registry::builtin::admission;
 use objects::strategic::three_way;
 use serde_json::Value;
 
+use self::rejection::TransactionFailure;
 use crate::cluster::ClusterConnection;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
@@ -34,12 +43,14 @@ use crate::target::TargetObject;
 pub(crate) use server::JSON_PATCH;
 pub(crate) use single::MERGE_PATCH;
 
-/// Number of objects that are applied together. That many tasks of a few kilobytes fit in one
-/// request.
+/// Number of objects in one step of a file that needs several. That many tasks of a few kilobytes fit
+/// in one request.
 const BATCH_MAX: usize = 128;
 
-/// Maximum concurrent requests: enough for the server to batch them in group commits.
+/// Maximum concurrent reads and dry runs.
 const CONCURRENCY: usize = 16;
+
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The hint for manifests that were rejected as a whole.
 pub(crate) const FIX_OR_CONTINUE: &str =
@@ -48,7 +59,7 @@ pub(crate) const FIX_OR_CONTINUE: &str =
 /// Options for applying manifests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
-    /// All or nothing, in one transaction.
+    /// Fail if the objects do not fit into one transaction.
     pub(crate) atomic: bool,
     /// Use server-side apply, which tracks field ownership.
     pub(crate) server_side: bool,
@@ -69,6 +80,11 @@ impl Options {
         if !self.quiet {
             output::warn(warnings);
         }
+    }
+
+    /// A dry run goes on, because it changes nothing and should show every error.
+    const fn stops_at_error(self) -> bool {
+        !self.continue_on_error && !self.dry_run
     }
 
     const fn write_mode(self) -> WriteMode {
@@ -123,14 +139,23 @@ impl Applied {
     fn new(
         prepared: &PreparedObject,
         before: Option<&Value>,
-        action: ApplyAction,
         object: Value,
-        mode: WriteMode,
+        options: Options,
     ) -> Self {
+        // The server's defaults may have undone a change. A dry run keeps the resourceVersion.
+        let version = |object| ObjectIdentity::of(object).resource_version;
+        let action = match before {
+            None => ApplyAction::Created,
+            Some(before) if options.dry_run && *before == object => ApplyAction::Unchanged,
+            Some(before) if !options.dry_run && version(before) == version(&object) => {
+                ApplyAction::Unchanged
+            }
+            Some(_) => ApplyAction::Configured,
+        };
         let effect = if action == ApplyAction::Configured
             && let Some(before) = before
         {
-            effect::describe(&prepared.kind.kind, before, &object, mode)
+            effect::describe(&prepared.kind.kind, before, &object, options.write_mode())
         } else {
             None
         };
@@ -191,6 +216,16 @@ struct PreparedObject {
 }
 
 impl PreparedObject {
+    fn label(&self) -> String {
+        format!("{}/{}", self.kind.label(), self.name)
+    }
+
+    /// Returns true if this is the CustomResourceDefinition of the other object's kind.
+    fn defines(&self, other: &Self) -> bool {
+        self.kind.kind == "CustomResourceDefinition"
+            && self.name.split_once('.') == Some((&other.kind.plural, &other.kind.group))
+    }
+
     /// Returns true for a task or a group, which enters a queue when it is created.
     fn is_queued(&self) -> bool {
         self.kind.api_version() == API_VERSION && matches!(&*self.kind.kind, "Task" | "TaskGroup")
@@ -208,69 +243,91 @@ impl PreparedObject {
     }
 }
 
-/// Applies objects in dependency order, and calls `on_applied` for each result. Writes nothing if
-/// the check finds an invalid object. A later failure does not stop the remaining objects.
+/// Receives the result of each object once it is written.
+pub(crate) type OnApplied<'a> = dyn FnMut(&Applied) -> CliResult + Send + 'a;
+
+/// Applies objects in dependency order, and calls `on_applied` for each result.
 pub(crate) async fn apply_all(
     cluster: &ClusterConnection,
     objects: Vec<ManifestObject>,
     options: Options,
-    on_applied: &mut (dyn FnMut(&Applied) -> CliResult + Send),
+    on_applied: &mut OnApplied<'_>,
 ) -> CliResult<Vec<Applied>> {
-    let mut kinds = Kinds::discover(cluster).await?;
-    let needs_check = objects.len() > 1 && !options.dry_run && !options.continue_on_error;
+    let kinds = Kinds::discover(cluster).await?;
+    let is_all_or_nothing = options.atomic || (objects.len() > 1 && !options.continue_on_error);
     let stages = group_into_stages(objects, &kinds, &cluster.namespace);
-    if options.atomic {
-        let ready = stages.into_iter().flatten();
-        let ready: Vec<_> = ready
-            .map(|given| prepare(&kinds, cluster, given))
-            .collect::<CliResult<_>>()?;
-        let applied = atomic::apply(cluster, &ready, options).await?;
-        options.warn(&atomic::webhook_warnings(&applied));
-        applied.iter().try_for_each(on_applied)?;
-        options.warn(&pipeline::warnings(&applied));
-        return Ok(applied);
-    }
-    if needs_check {
-        let failures = Box::pin(check::failures(cluster, &kinds, &stages, options)).await;
-        reject_all(&failures)?;
-    }
-    let mut applied = Vec::new();
-    let mut failures = Vec::new();
     let stages = Box::pin(pipeline::parents_first(cluster, &kinds, stages)).await;
-    for stage in stages {
-        if stage
-            .iter()
-            .any(|given| kinds.for_object(&given.object).is_none())
-        {
-            // An earlier stage may have defined it.
-            kinds = Kinds::discover(cluster).await?;
+    let together = if is_all_or_nothing {
+        Box::pin(apply_together(cluster, &kinds, &stages, options)).await?
+    } else {
+        None
+    };
+    let applied = match together {
+        Some(applied) => {
+            applied.iter().try_for_each(on_applied)?;
+            applied
         }
-        if !options.dry_run {
-            let ready = dependencies::wait_for(cluster, &stage, &applied);
-            if let Err(failure) = Box::pin(ready).await {
-                failures.push(failure);
-                break;
-            }
-        }
-        for batch in stage.chunks(BATCH_MAX) {
-            let ready = batch.iter().cloned();
-            let ready = ready.map(|given| prepare(&kinds, cluster, given));
-            for result in ordered::apply(cluster, ready.collect(), options).await {
-                match result {
-                    Ok(one) => {
-                        on_applied(&one)?;
-                        applied.push(one);
-                    }
-                    Err(failure) => failures.push(failure),
-                }
-            }
-        }
+        None => Box::pin(steps::apply(cluster, kinds, stages, options, on_applied)).await?,
+    };
+    if options.atomic {
+        options.warn(&webhook_warnings(&applied));
     }
     options.warn(&pipeline::warnings(&applied));
-    combine_errors(&failures).map_or(Ok(applied), Err)
+    Ok(applied)
 }
 
-/// Fails if the check of the manifests has found anything.
+/// Applies all objects in one transaction. Returns `None` if they need several steps, and none of
+/// them is known to be invalid.
+async fn apply_together(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    stages: &[Vec<ManifestObject>],
+    options: Options,
+) -> CliResult<Option<Vec<Applied>>> {
+    let given = stages.iter().flatten();
+    let prepared: CliResult<Vec<_>> = given
+        .map(|it| prepare(kinds, cluster, it.clone()))
+        .collect();
+    let waits = !options.atomic && !options.dry_run;
+    let result = match prepared {
+        Ok(objects) if waits && dependencies::has_any(&objects) => Err(TransactionFailure::Unfit(
+            CliError::new("a workload waits for another"),
+        )),
+        Ok(objects) => transaction::apply(cluster, &objects, options).await,
+        // The file may define the kind.
+        Err(error) => Err(TransactionFailure::Unfit(error)),
+    };
+    let refusal = match result {
+        Ok(applied) => return Ok(Some(applied)),
+        Err(TransactionFailure::Failed(error)) => return Err(error),
+        Err(TransactionFailure::Refused(error)) => Some(error),
+        Err(TransactionFailure::Unfit(error)) if options.atomic => {
+            let text = format!("nothing was applied: {error}");
+            let hint = "without --atomic, a file that does not fit into one transaction is applied in steps";
+            return Err(CliError::new(text).with_code(error.code()).hint(hint));
+        }
+        Err(TransactionFailure::Unfit(_)) => None,
+    };
+
+    // A transaction reports only its first error, and the check misses those that objects cause together.
+    reject_all(&check::failures(cluster, kinds, stages, options).await)?;
+    reject_all(refusal.as_slice()).map(|()| None)
+}
+
+/// Warns of each changed webhook configuration that precedes other changes of its transaction.
+fn webhook_warnings(applied: &[Applied]) -> Vec<String> {
+    let changed = applied
+        .iter()
+        .rev()
+        .filter(|one| one.action != ApplyAction::Unchanged);
+    changed
+        .skip_while(|one| one.kind.group == admission::GROUP)
+        .filter(|one| matches!(one.kind.id(), (admission::GROUP, admission::MUTATING | admission::VALIDATING)))
+        .map(|one| format!("{} takes effect after this transaction; to admit the other objects with it, omit --atomic", one.label()))
+        .collect()
+}
+
+/// Fails if the server refuses any object.
 fn reject_all(failures: &[CliError]) -> CliResult {
     let Some(first) = failures.first() else {
         return Ok(());
@@ -283,20 +340,6 @@ fn reject_all(failures: &[CliError]) -> CliResult {
     Err(CliError::new(text)
         .with_code(first.code())
         .hint(FIX_OR_CONTINUE))
-}
-
-/// Combines several errors into one.
-fn combine_errors(failures: &[CliError]) -> Option<CliError> {
-    let code = failures.first()?.code();
-    let texts: Vec<_> = failures.iter().map(CliError::text).collect();
-    Some(match texts.as_slice() {
-        [one] => CliError::new(one).with_code(code),
-        all => CliError::new(format!(
-            "{} objects were not applied:\n{}",
-            all.len(),
-            all.join("\n")
-        )),
-    })
 }
 
 /// Groups objects into stages. Each stage may depend on earlier ones.

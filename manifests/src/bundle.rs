@@ -106,8 +106,12 @@ pub enum TransactionVerb {
     /// Merge patch (RFC 7396); `metadata.resourceVersion` in the body is a precondition. A body that
     /// is a list is a JSON patch (RFC 6902).
     Patch,
-    /// Creates the object, or merges the body into the existing one. Used by `stoa apply --atomic`.
+    /// Creates the object, or merges the body into the existing one.
     Apply,
+    /// Merges a manifest into the existing object, as a client-side `apply` does.
+    ThreeWayMerge,
+    /// Server-side apply, for the field manager of the request.
+    ServerSideApply,
     /// DELETE.
     Delete,
 }

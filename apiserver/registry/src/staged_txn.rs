@@ -37,6 +37,8 @@ pub struct StagedTxn {
     allocator_epoch: Option<u64>,
     /// What the accepts among the changes launch.
     pub launches: PlannedLaunches,
+    /// Whether new objects may go without `managedFields`, if the log entry is too large otherwise.
+    pub may_omit_managed_fields: bool,
     vault: Arc<Vault>,
     /// The stored bytes of namespaces that have a limit, with the writes admitted so far.
     namespace_bytes: BTreeMap<String, usize>,
@@ -76,6 +78,7 @@ impl StagedTxn {
             epochs: Vec::new(),
             allocator_epoch: None,
             launches: PlannedLaunches::default(),
+            may_omit_managed_fields: false,
             vault: Arc::default(),
             namespace_bytes: BTreeMap::new(),
         }

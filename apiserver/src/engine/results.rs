@@ -17,9 +17,6 @@ use store::{KvItem, StoreView, TxnOp};
 use crate::call::EngineReply;
 use crate::render;
 
-/// Maximum number of warnings in one response. Each becomes a header.
-const WARNINGS_MAX: usize = 32;
-
 /// The results of one request.
 #[derive(Debug)]
 pub(crate) struct CommittedResults {
@@ -236,11 +233,11 @@ impl CommittedResults {
             }
             render::append(&mut out, &result.resource, &result.object);
         }
-        // Similar objects get the same warning, which must not displace the others.
+        // Similar objects get the same warning.
         let mut seen = BTreeSet::new();
         let warnings = self.results.into_iter().flat_map(|result| result.warnings);
         let warnings = warnings.filter(|warning| seen.insert(warning.clone()));
-        let warnings: Vec<String> = warnings.take(WARNINGS_MAX).collect();
+        let warnings: Vec<String> = warnings.collect();
         out.push(b']');
         if !warnings.is_empty() {
             out.extend_from_slice(format!(",\"warnings\":{}", json!(warnings)).as_bytes());

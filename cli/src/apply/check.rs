@@ -1,4 +1,4 @@
-//! Checks all objects before the first write, so that an invalid file changes nothing.
+//! Finds all invalid objects of a file that one transaction did not apply, before anything is written.
 //!
 //! The server checks each object in a dry run. A dry run does not see the other objects of the file,
 //! so a rejection does not count if one of them may resolve it.
@@ -14,16 +14,14 @@ use manifests::{codec, schema};
 use serde_json::Value;
 
 use super::{
-    ApplyAction, BATCH_MAX, CONCURRENCY, Options, PreparedObject, atomic, managed_fields, prepare,
-    single,
+    ApplyAction, BATCH_MAX, CONCURRENCY, Options, PreparedObject, RBAC_GROUP, managed_fields,
+    prepare, single, transaction,
 };
 use crate::cluster::ClusterConnection;
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, object_meta};
 use crate::kinds::Kinds;
 use crate::source::{FieldValidationArg, ManifestObject};
-
-const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
@@ -67,8 +65,7 @@ pub(super) async fn failures(
         }
     }
     let mut checked = Vec::new();
-    let alike = runs.chunk_by(|a, b| a.0.is_queued() == b.0.is_queued());
-    for batch in alike.flat_map(|all| all.chunks(BATCH_MAX)) {
+    for batch in runs.chunks(BATCH_MAX) {
         checked.extend(dry_run_batch(cluster, batch.to_vec(), options).await);
     }
     let is_certain: Vec<_> = (checked.iter())
@@ -125,7 +122,7 @@ fn check_schema(
     )))
 }
 
-/// Checks objects, each with its stage. A batch of new tasks needs only one request.
+/// Checks objects, each with its stage. A valid batch needs only one transaction.
 async fn dry_run_batch(
     cluster: &ClusterConnection,
     batch: Vec<(PreparedObject, usize)>,
@@ -137,20 +134,16 @@ async fn dry_run_batch(
         ..options
     };
     let objects = Vec::from_iter(batch.iter().map(|(ready, _)| ready.clone()));
-    if !options.server_side
-        && objects.iter().all(PreparedObject::is_queued)
-        && atomic::try_create(cluster, &objects, options)
-            .await
-            .is_some()
-    {
-        let created = batch.into_iter().map(|(ready, stage)| CheckedObject {
+    if let Ok(applied) = transaction::apply(cluster, &objects, options).await {
+        let results = batch.into_iter().zip(applied);
+        let checked = results.map(|((ready, stage), one)| CheckedObject {
             ready,
             stage,
-            exists: false,
+            exists: one.action != ApplyAction::Created,
             migrates: false,
-            result: Ok(ApplyAction::Created),
+            result: Ok(one.action),
         });
-        return created.collect();
+        return checked.collect();
     }
     let runs =
         futures::stream::iter(batch).map(|(ready, stage)| dry_run(cluster, ready, stage, options));
@@ -213,11 +206,8 @@ impl CheckedObject {
             inputs.contains(&self.ready.kind.id()) && !matches!(kind, "Task" | "Service");
         // An update may release a port or some quota.
         let may_release = self.exists && self.ready.kind == rejected.kind;
-        let is_definition = kind == "CustomResourceDefinition"
-            && self.ready.name.split_once('.')
-                == Some((&rejected.kind.plural, &rejected.kind.group));
         match (status.code, &*rejected.kind.kind) {
-            _ if is_definition => true,
+            _ if self.ready.defines(rejected) => true,
             (404, "RoleBinding" | "ClusterRoleBinding") if group == RBAC_GROUP => true,
             (404, _) => kind == "Namespace" && *self.ready.name == rejected.namespace,
             (403, _) | (422, "Service") if may_release => true,

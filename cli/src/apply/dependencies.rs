@@ -8,7 +8,7 @@ use apiserver::apply_order::is_workload;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::Applied;
+use super::{Applied, PreparedObject};
 use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
 use crate::header::ObjectIdentity;
@@ -26,6 +26,14 @@ pub(super) fn dependencies(object: &Value) -> impl Iterator<Item = &str> {
         .into_iter()
         .flat_map(|names| names.split(','))
         .map(str::trim)
+}
+
+/// Returns true if one of the objects depends on a workload among them.
+pub(super) fn has_any(objects: &[PreparedObject]) -> bool {
+    let needed = BTreeSet::from_iter(objects.iter().flat_map(|it| dependencies(&it.object)));
+    objects
+        .iter()
+        .any(|it| is_workload(it.kind.id()) && needed.contains(&*it.name))
 }
 
 /// Splits a stage so that each object comes after its dependencies. A cycle stays in one stage.

@@ -4,8 +4,8 @@ use client::ApiRequestError;
 use objects::strategic::three_way;
 use serde_json::{Value, json};
 
-use super::single::{self, action_taken, with_write_params};
-use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields};
+use super::single::{self, with_write_params};
+use super::{Applied, Options, PreparedObject, managed_fields};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::header::object_meta;
 
@@ -38,18 +38,7 @@ pub(super) async fn apply(
         .send(CliRequest::patch(path, APPLY_PATCH, &ready.object))
         .await?;
     options.warn(&response.warnings);
-    let live = live.as_ref();
-    let object = response.value;
-    let change = live.map_or(ApplyAction::Created, |live| {
-        action_taken(live, &object, options)
-    });
-    Ok(Applied::new(
-        ready,
-        live,
-        change,
-        object,
-        options.write_mode(),
-    ))
+    Ok(Applied::new(ready, live.as_ref(), response.value, options))
 }
 
 /// Transfers the fields set by client-side apply to the server-side field manager, as kubectl does.
@@ -95,7 +84,7 @@ pub(super) async fn apply_without_last_applied(
         Some(live) if options.dry_run && !managed_fields::is_server_side_applied(&live) => {
             let wanted = three_way::record(&ready.merged(Some(&live)));
             if wanted == three_way::record(&live) {
-                return Ok(single::unchanged(ready, live, options));
+                return Ok(single::unchanged(ready, &live, options));
             }
             let patch = Value::from(three_way::merge_patch(&live, &wanted));
             single::update(

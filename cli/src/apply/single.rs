@@ -4,10 +4,9 @@ use client::ApiRequestError;
 use objects::strategic::three_way;
 use serde_json::Value;
 
-use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields, server};
+use super::{Applied, Options, PreparedObject, managed_fields, server};
 use crate::cluster::{CliRequest, ClusterConnection, with_query, without_hint};
 use crate::exit::{CliError, CliResult};
-use crate::header::ObjectIdentity;
 
 /// Maximum attempts when other clients create and delete the object concurrently.
 const ATTEMPTS_MAX: usize = 5;
@@ -31,13 +30,13 @@ pub(super) async fn read_live(
     }
 }
 
-/// Applies `ready`. `live` is the result of [`read_live`].
+/// Applies `ready`.
 pub(super) async fn apply(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
-    live: Result<Option<Value>, ApiRequestError>,
     options: Options,
 ) -> CliResult<Applied> {
+    let live = read_live(cluster, ready).await;
     let mut result = try_apply(cluster, ready, live, options).await;
     for _ in 1..ATTEMPTS_MAX {
         if !matches!(&result, Err(e) if e.is_already_exists() || e.is_not_found()) {
@@ -66,10 +65,8 @@ pub(super) fn with_location(
         ApiRequestError::Status(_) | ApiRequestError::NoResponse(_) => cluster.to_cli_error(error),
     };
     let location = &ready.location;
-    let label = ready.kind.label();
-    let name = &ready.name;
-    CliError::new(format!("{location}: {label}/{name}: {}", failure.text()))
-        .with_code(failure.code())
+    let label = ready.label();
+    CliError::new(format!("{location}: {label}: {}", failure.text())).with_code(failure.code())
 }
 
 /// Applies `ready` in one attempt.
@@ -94,7 +91,7 @@ pub(super) async fn try_apply(
         return create(cluster, ready, &wanted, options).await;
     };
     if wanted == live {
-        return Ok(unchanged(ready, live, options));
+        return Ok(unchanged(ready, &live, options));
     }
     // The server merges again, so that a concurrent change to the same list is not lost.
     let patch = (three_way::MEDIA_TYPE, &ready.object);
@@ -102,7 +99,7 @@ pub(super) async fn try_apply(
 }
 
 /// Creates an object.
-pub(super) async fn create(
+async fn create(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
     object: &Value,
@@ -111,25 +108,12 @@ pub(super) async fn create(
     let path = with_write_params(&ready.kind.collection_path(Some(&ready.namespace)), options);
     let response = cluster.send(CliRequest::post(path, object)).await?;
     options.warn(&response.warnings);
-    let mode = options.write_mode();
-    Ok(Applied::new(
-        ready,
-        None,
-        ApplyAction::Created,
-        response.value,
-        mode,
-    ))
+    Ok(Applied::new(ready, None, response.value, options))
 }
 
 /// Returns the result for an object that needs no write.
-pub(super) fn unchanged(ready: &PreparedObject, live: Value, options: Options) -> Applied {
-    Applied::new(
-        ready,
-        None,
-        ApplyAction::Unchanged,
-        live,
-        options.write_mode(),
-    )
+pub(super) fn unchanged(ready: &PreparedObject, live: &Value, options: Options) -> Applied {
+    Applied::new(ready, Some(live), live.clone(), options)
 }
 
 /// Sends a patch of this media type.
@@ -144,24 +128,7 @@ pub(super) async fn update(
     let request = CliRequest::patch(with_write_params(&path, options), media, patch);
     let response = cluster.send(request).await?;
     options.warn(&response.warnings);
-    let object = response.value;
-    let mode = options.write_mode();
-    // The server's defaults may have undone the change.
-    if object == *live {
-        return Ok(unchanged(ready, object, options));
-    }
-    let change = action_taken(live, &object, options);
-    Ok(Applied::new(ready, Some(live), change, object, mode))
-}
-
-/// Returns whether a write changed an existing object. A dry run does not bump the resourceVersion.
-pub(super) fn action_taken(before: &Value, after: &Value, options: Options) -> ApplyAction {
-    let version = |object| ObjectIdentity::of(object).resource_version;
-    if version(before) == version(after) && !options.dry_run {
-        ApplyAction::Unchanged
-    } else {
-        ApplyAction::Configured
-    }
+    Ok(Applied::new(ready, Some(live), response.value, options))
 }
 
 /// Adds the query parameters of a write to `path`.

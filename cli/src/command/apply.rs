@@ -34,11 +34,11 @@ const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Args {
     #[command(flatten)]
     manifests: ManifestFlags,
-    /// Apply all objects in one transaction, or none
+    /// Fail if the objects do not fit into one transaction, instead of applying them in steps
     #[arg(long)]
     atomic: bool,
     /// Use server-side apply, which tracks the owner of each field
-    #[arg(long, conflicts_with = "atomic")]
+    #[arg(long)]
     server_side: bool,
     /// With --server-side: take ownership of fields that other managers own
     #[arg(long, requires = "server_side")]

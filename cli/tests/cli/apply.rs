@@ -101,6 +101,7 @@ fn tasks_are_queued_in_the_order_of_the_file() {
         .replace("task.stoa.dev/", "");
     assert_eq!(output, "b created\nc unchanged\na created\n");
     rules_apply_to_the_objects_after_them(dir);
+    a_refused_file_starts_no_work(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
 
@@ -184,11 +185,69 @@ fn rules_apply_to_the_objects_after_them(dir: &Path) {
         let file = RULES.replace("NS", namespace);
         let denied = piped(dir, &line, &file).err;
         assert!(denied.contains("denied request"), "{line}: {denied}");
-        // The stored policy rejects the dry run, but the file changes its parameters.
         succeed(dir, &line, &file.replace("denied: s", "denied: other"));
         let pod = run(dir, &format!("get pod p -n {namespace} -o json")).out;
         assert!(pod.contains("64Mi"), "{line}: {pod}");
     }
+}
+
+/// Two claims that exceed the quota only together.
+const OVER_QUOTA: &str = "
+{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {requests.storage: 100Gi}}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: one}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 60Gi}}}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: two}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 60Gi}}}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: work}, spec: {schedulingGates: [{name: a}], containers: [{name: c, image: localhost/none}]}}
+";
+
+/// A definition and its object, which need two steps.
+const OWN_KIND: &str = "---
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: lamps.example.com}, spec: {group: example.com,
+  scope: Namespaced, names: {kind: Lamp, plural: lamps}, versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}
+---
+{apiVersion: example.com/v1, kind: Lamp, metadata: {name: l}}
+";
+
+fn a_refused_file_starts_no_work(dir: &Path) {
+    succeed(dir, "create namespace full", "");
+    let stored = || {
+        run(
+            dir,
+            "get cm/settings pod/work -n full --ignore-not-found -o name",
+        )
+        .out
+    };
+    for flag in ["", "--dry-run=server", "--server-side"] {
+        let output = piped(dir, &format!("apply -n full -f - {flag}"), OVER_QUOTA);
+        let expected = "document 4 (line 8): persistentvolumeclaim/two: persistentvolumeclaims";
+        assert!(output.err.contains(expected), "{flag}: {}", output.err);
+        assert!(
+            output.err.contains("nothing was applied"),
+            "{flag}: {}",
+            output.err
+        );
+        assert_eq!(
+            (output.code, output.out, stored()),
+            (Some(1), String::new(), String::new())
+        );
+    }
+
+    let file = format!("{OVER_QUOTA}{OWN_KIND}");
+    let output = piped(dir, "apply -n full -f -", &file);
+    assert!(output.err.contains("stopped after"), "{}", output.err);
+    assert_eq!(stored(), "configmap/settings\n");
+
+    let file = file
+        .replace("60Gi", "40Gi")
+        .replace("{name: settings}", "{name: settings}, data: {a: b}");
+    let output = succeed(dir, "apply -n full -f -", &file).out;
+    assert!(output.contains("configmap/settings configured"), "{output}");
+    let line = "get cm/settings pod/work -n full -o jsonpath={.items[*].metadata.managedFields[0].manager}";
+    assert_eq!(run(dir, line).out.trim(), "stoa-apply stoa-apply");
 }
 
 #[test]

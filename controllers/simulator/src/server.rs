@@ -158,7 +158,14 @@ impl ServerModel {
                 check_preconditions(&self.require(resource, &key)?, &body["preconditions"])?;
                 self.mark_deleted(resource, &key)?;
             }
-            (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
+            (
+                TransactionVerb::Create
+                | TransactionVerb::Update
+                | TransactionVerb::Apply
+                | TransactionVerb::ThreeWayMerge
+                | TransactionVerb::ServerSideApply,
+                _,
+            ) => {
                 return Err(rejection(
                     405,
                     "the server model does not support this verb",

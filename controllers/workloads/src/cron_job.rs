@@ -81,9 +81,11 @@ impl<'a> CronJobSync<'a> {
             let (reason, action) = match failure.verb {
                 TransactionVerb::Create => ("FailedCreate", "creating job"),
                 TransactionVerb::Delete => ("FailedDelete", "deleting job"),
-                TransactionVerb::Update | TransactionVerb::Patch | TransactionVerb::Apply => {
-                    ("FailedUpdate", "updating status")
-                }
+                TransactionVerb::Update
+                | TransactionVerb::Patch
+                | TransactionVerb::Apply
+                | TransactionVerb::ThreeWayMerge
+                | TransactionVerb::ServerSideApply => ("FailedUpdate", "updating status"),
             };
             self.warn(reason, format!("Error {action}: {}", failure.message));
         }

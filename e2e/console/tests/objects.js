@@ -110,6 +110,22 @@ adminTest(
     assert.deepEqual(await storedData("merged"), { foreign: "1", kept: "é" });
     assert.doesNotMatch(await cluster.apply(...objects), /created|configured/);
 
+    // The dry run cannot check the objects of a new Namespace. The first error stops the rest.
+    const stopped = [
+      { apiVersion: "v1", kind: "Namespace", metadata: { name: "stopped" } },
+      ...["Not_Valid", "after"].map((name) => ({
+        apiVersion: "v1",
+        kind: "ConfigMap",
+        metadata: { name, namespace: "stopped" },
+      })),
+    ];
+    await page
+      .getByLabel("Manifests")
+      .fill(stopped.map((it) => JSON.stringify(it)).join("\n---\n"));
+    await button(page, "Dry run").click();
+    await button(page, "Apply").click();
+    await shows(row(page, "after"), "skipped");
+
     const job =
       "apiVersion: batch/v1\nkind: Job\nmetadata: {name: j}\nspec: {activeDeadlineSeconds: 9007199254740993}";
     for (const [manifests, problem] of [

@@ -36,6 +36,8 @@ pub struct FailureStatus {
     pub causes: Box<[StatusCause]>,
     /// True if an admission webhook or policy may have rejected the request.
     pub is_dynamic_admission: bool,
+    /// True if it was a webhook, which denied the request or could not be called.
+    pub is_from_webhook: bool,
 }
 
 impl FailureStatus {
@@ -59,6 +61,7 @@ impl FailureStatus {
                 .collect(),
             is_dynamic_admission: codec::from_value(&status)
                 .is_ok_and(|it| is_dynamic_admission(&it)),
+            is_from_webhook: codec::from_value(&status).is_ok_and(|it| is_from_webhook(&it)),
         }
     }
 }
@@ -66,6 +69,7 @@ impl FailureStatus {
 impl From<kube::core::Status> for FailureStatus {
     fn from(status: kube::core::Status) -> Self {
         let is_dynamic_admission = is_dynamic_admission(&status);
+        let is_from_webhook = is_from_webhook(&status);
         let causes = status.details.map(|it| it.causes).unwrap_or_default();
         Self {
             code: status.code,
@@ -78,6 +82,7 @@ impl From<kube::core::Status> for FailureStatus {
                 .collect(),
             causes: causes.into(),
             is_dynamic_admission,
+            is_from_webhook,
         }
     }
 }
@@ -85,6 +90,11 @@ impl From<kube::core::Status> for FailureStatus {
 fn is_dynamic_admission(status: &kube::core::Status) -> bool {
     let mut causes = status.details.iter().flat_map(|details| &details.causes);
     causes.any(|cause| cause.reason == DYNAMIC_ADMISSION_CAUSE)
+}
+
+/// As in Kubernetes, the details of a policy's denial name the kind, and those of a webhook's do not.
+fn is_from_webhook(status: &kube::core::Status) -> bool {
+    is_dynamic_admission(status) && status.details.as_ref().is_some_and(|it| it.kind.is_empty())
 }
 
 impl From<FailureStatus> for ApiRequestError {
@@ -224,6 +234,7 @@ mod tests {
             fields: vec!["guards[1]".into(), "operations[0].spec".into()],
             causes: failure.causes.clone(),
             is_dynamic_admission: false,
+            is_from_webhook: false,
         };
         assert_eq!(failure.causes[1].reason, "x");
         assert_eq!(failure, expected);

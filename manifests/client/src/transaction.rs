@@ -17,6 +17,10 @@ use crate::error::{ApiRequestError, FailureStatus};
 /// Path of the transactions endpoint.
 pub const PATH: &str = "/apis/stoa.dev/v1/transactions";
 
+/// The query parameter that lets the server store new objects without `managedFields`, if the
+/// transaction is too large otherwise.
+pub const OMIT_MANAGED_FIELDS: &str = "mayOmitManagedFields";
+
 /// The query parameter with which a controller has its transaction rejected instead of waiting for a
 /// slow webhook. The server ignores it for other users.
 #[doc(hidden)]

@@ -119,21 +119,28 @@ async function check(yaml, namespace, output, signal) {
       warnings.push("Only `stoa apply` waits for the workloads that stoa.dev/depends-on names.");
     }
     if (!order) warnings.push("The objects are applied in the order of the file.");
-    const run = async (/** @type {boolean} */ dryRun) => {
+    const run = async (/** @type {boolean} */ dryRun, stopsAtError = false) => {
       /** @type {Result[]} */
       const results = [];
+      const hasFailed = () => results.some(({ outcome }) => outcome === "failed");
+      // After a failed dry run, the button is "Apply anyway".
+      const apply = () => run(false, !hasFailed());
       const render = () =>
         update(
           output,
           dryRun && warnings.map((warning) => notice("warn", text(warning))),
-          resultCard(results, documents.length, dryRun ? () => run(false) : null),
+          resultCard(results, documents.length, dryRun ? apply : null),
         );
       const renderSoon = throttled(100, signal, render);
       renderSoon();
       for (const document of order?.map((index) => documents[index]) ?? documents) {
         // Leaving the page stops a dry run, but must not leave a file half applied.
         if (dryRun && signal.aborted) return;
-        results.push(await applyDocument(document, results, { namespace, dryRun }));
+        results.push(
+          stopsAtError && hasFailed()
+            ? { ...document, outcome: "skipped", notes: [] }
+            : await applyDocument(document, results, { namespace, dryRun }),
+        );
         renderSoon();
       }
     };
@@ -191,7 +198,7 @@ function resultCard(results, total, onApply) {
     ({ object: { apiVersion, kind, metadata }, outcome, namespace, notes }) => {
       const href = referenceLink({ apiVersion, kind, namespace, name: metadata?.name });
       const name =
-        onApply || outcome === "failed"
+        onApply || outcome === "failed" || outcome === "skipped"
           ? text(metadata?.name)
           : h("a", { href }, text(metadata.name));
       return [
@@ -203,7 +210,7 @@ function resultCard(results, total, onApply) {
       ];
     },
   );
-  const failed = results.filter(({ outcome }) => outcome === "failed").length;
+  const failed = results.filter(({ outcome }) => ["failed", "skipped"].includes(outcome)).length;
   const objects = count(total, "object");
   let state = notice(
     "ok",

@@ -35,9 +35,8 @@ impl StagedTxn {
         let guards: Vec<TxnGuard> = epochs.chain(reads).collect();
 
         let (mut ops, mut op_indices) = self.operations(sealer.as_deref())?;
-        // The client cannot split a transaction without losing its atomicity. managedFields are a
-        // third of a small object, and optional, so new objects go without them instead.
-        if !self.fits_log_entry(&ops) {
+        // managedFields are a third of a small object.
+        if self.may_omit_managed_fields && !self.fits_log_entry(&ops) {
             self.remove_managed_fields_of_new_objects();
             (ops, op_indices) = self.operations(sealer.as_deref())?;
         }

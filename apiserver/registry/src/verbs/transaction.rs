@@ -246,6 +246,13 @@ fn resolve_write(
     if target.name.is_empty() && operation.verb != TransactionVerb::Create {
         return Err(StatusError::bad_request("a name is required"));
     }
+    let takes_manifest = matches!(
+        operation.verb,
+        TransactionVerb::ThreeWayMerge | TransactionVerb::ServerSideApply
+    );
+    if takes_manifest && !subresource.is_empty() {
+        return Err(StatusError::bad_request("this verb takes no subresource"));
+    }
     let action = if is_rewrite {
         WriteAction::RewriteMember
     } else {
@@ -275,7 +282,10 @@ fn verbs(verb: TransactionVerb) -> &'static [&'static str] {
     match verb {
         TransactionVerb::Create => &["create"],
         TransactionVerb::Update => &["update"],
-        TransactionVerb::Patch => &["patch"],
+        // A server-side apply checks the permission to create once it finds no object.
+        TransactionVerb::Patch
+        | TransactionVerb::ThreeWayMerge
+        | TransactionVerb::ServerSideApply => &["patch"],
         TransactionVerb::Apply => &["create", "patch"],
         TransactionVerb::Delete => &["delete"],
     }
@@ -288,6 +298,8 @@ fn action(verb: TransactionVerb, body: &Value) -> Result<WriteAction, StatusErro
         TransactionVerb::Patch if body.is_array() => WriteAction::Patch(BodyMediaType::JsonPatch),
         TransactionVerb::Patch => WriteAction::Patch(BodyMediaType::MergePatch),
         TransactionVerb::Apply => WriteAction::Apply,
+        TransactionVerb::ThreeWayMerge => WriteAction::Patch(BodyMediaType::ThreeWayMerge),
+        TransactionVerb::ServerSideApply => WriteAction::Patch(BodyMediaType::Apply),
         TransactionVerb::Delete => WriteAction::Delete(Options::parse(body, &Params::default())?),
     })
 }

@@ -440,14 +440,22 @@ impl EngineFixture {
         user: User,
         bundle: Value,
     ) -> Result<Value, StatusError> {
-        let mut bundle = bundle;
+        self.transaction_with(user, Params::default(), bundle).await
+    }
+
+    pub(super) async fn transaction_with(
+        &self,
+        user: User,
+        params: Params,
+        mut bundle: Value,
+    ) -> Result<Value, StatusError> {
         bundle["apiVersion"] = json!("stoa.dev/v1");
         bundle["kind"] = json!("Transaction");
         let call = TransactionCall {
             is_in_process: false,
             user,
             body: json_body(&bundle),
-            params: Params::default(),
+            params,
             now: now(),
             seed: self.seed(),
             runs_admission: true,

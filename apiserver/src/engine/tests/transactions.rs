@@ -1,9 +1,11 @@
 //! Transactions are atomic, applied once, and fenced.
 
 use objects::user::{AGENTS, User};
+use registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, task};
+use crate::engine::ApiEngine;
 
 fn operation(verb: &str, resource: &str, name: &str, body: Value) -> Value {
     let api_version = if resource == "configmaps" {
@@ -13,6 +15,37 @@ fn operation(verb: &str, resource: &str, name: &str, body: Value) -> Value {
     };
     json!({"apiVersion": api_version, "resource": resource, "namespace": "default", "name": name,
            "verb": verb, "body": body})
+}
+
+#[tokio::test]
+async fn the_verbs_of_apply_need_the_permissions_of_their_requests() {
+    let mut fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("there", "1"))
+        .await
+        .unwrap();
+    let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "verbs": ["patch"]});
+    fixture.grant("ann", "Role", json!([rule])).await;
+    fixture.engine = ApiEngine::new(fixture.engine.store().clone(), policy());
+    for (user, verb, name, expected) in [
+        ("ann", "serverSideApply", "there", None),
+        ("ann", "threeWayMerge", "there", None),
+        ("ann", "serverSideApply", "new", Some(403)),
+        ("ann", "threeWayMerge", "new", Some(404)),
+        ("bob", "serverSideApply", "there", Some(403)),
+        ("bob", "threeWayMerge", "there", Some(403)),
+    ] {
+        let bundle =
+            json!({"operations": [operation(verb, "configmaps", name, config_map(name, "1"))]});
+        let result = fixture
+            .transaction_as(User::new(user, "people"), bundle)
+            .await;
+        assert_eq!(
+            result.err().map(|it| it.code()),
+            expected,
+            "{user} {verb} {name}"
+        );
+    }
 }
 
 #[tokio::test]

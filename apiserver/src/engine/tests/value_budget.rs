@@ -78,8 +78,12 @@ async fn a_transaction_stores_ten_thousand_ordinary_tasks() {
         "namespace": "default", "name": "old", "body": {"data": {"new": ""}},
     }));
 
+    let bundle = json!({"operations": operations});
+    let failure = fixture.transaction(bundle.clone()).await.unwrap_err();
+    assert_eq!(failure.code(), 413, "{failure}");
+    let params = objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
     fixture
-        .transaction(json!({"operations": operations}))
+        .transaction_with(fixture.user.clone(), params, bundle)
         .await
         .unwrap();
 

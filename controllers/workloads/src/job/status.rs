@@ -38,9 +38,11 @@ pub(crate) fn warn_of_rejection(
     let (reason, verb) = match verb {
         TransactionVerb::Create => ("FailedCreate", "creating"),
         TransactionVerb::Delete => ("FailedDelete", "deleting"),
-        TransactionVerb::Update | TransactionVerb::Patch | TransactionVerb::Apply => {
-            ("FailedUpdate", "updating")
-        }
+        TransactionVerb::Update
+        | TransactionVerb::Patch
+        | TransactionVerb::Apply
+        | TransactionVerb::ThreeWayMerge
+        | TransactionVerb::ServerSideApply => ("FailedUpdate", "updating"),
     };
     plan.warn(job, reason, format!("Error {verb}: {message}"));
 }

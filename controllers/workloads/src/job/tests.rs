@@ -64,7 +64,10 @@ impl JobFixture {
                 pod["metadata"]["creationTimestamp"] = json!(self.inner.now.to_string());
             }
             TransactionVerb::Update => self.job["status"] = body["status"].clone(),
-            TransactionVerb::Patch | TransactionVerb::Apply => {
+            TransactionVerb::Patch
+            | TransactionVerb::Apply
+            | TransactionVerb::ThreeWayMerge
+            | TransactionVerb::ServerSideApply => {
                 for (field, value) in body["metadata"].as_object().unwrap() {
                     self.pods.get_mut(name).unwrap()["metadata"][field] = value.clone();
                 }
@@ -310,6 +313,21 @@ fn the_first_matching_failure_rule_decides() {
     assert_eq!(job.job["status"]["failedIndexes"], "0");
     job.exit("j-1-", 3);
     assert_eq!(job.conditions()[1], "Failed=PodFailurePolicy");
+}
+
+#[test]
+fn a_pod_that_its_host_has_dropped_uses_no_attempt() {
+    let rule = json!({ "action": "FailJob", "onPodConditions": [{ "type": "DisruptionTarget" }] });
+    let policy = json!({ "rules": [rule] });
+    let mut job = JobFixture::new(json!({ "backoffLimit": 0, "podFailurePolicy": policy }));
+    job.settle();
+    job.start_all();
+    let name = job.live("").remove(0);
+    let dropped = json!({ "type": "DisruptionTarget", "status": "True", "reason": "Dropped" });
+    job.pod(&name)["status"] = json!({ "phase": "Failed", "conditions": [dropped] });
+    job.settle();
+    job.wait(10);
+    assert_eq!(job.counts(), [1, 0, 0, 0]);
 }
 
 #[test]

@@ -117,7 +117,11 @@ pub(crate) fn writes(plan: &WritePlan, resource: &str, name: fn(&Value) -> &Valu
     let words = own.map(|it| match it.verb {
         TransactionVerb::Create => format!("+{}", name(&it.body).as_str().unwrap_or_default()),
         TransactionVerb::Delete => format!("-{}", it.target.name),
-        TransactionVerb::Patch | TransactionVerb::Update | TransactionVerb::Apply => {
+        TransactionVerb::Patch
+        | TransactionVerb::Update
+        | TransactionVerb::Apply
+        | TransactionVerb::ThreeWayMerge
+        | TransactionVerb::ServerSideApply => {
             format!("~{}", it.target.name)
         }
     });

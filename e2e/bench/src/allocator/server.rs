@@ -197,7 +197,14 @@ impl FakeApiServer {
                 self.remove(resource, &key);
                 Ok(object)
             }
-            (TransactionVerb::Create | TransactionVerb::Update | TransactionVerb::Apply, _) => {
+            (
+                TransactionVerb::Create
+                | TransactionVerb::Update
+                | TransactionVerb::Apply
+                | TransactionVerb::ThreeWayMerge
+                | TransactionVerb::ServerSideApply,
+                _,
+            ) => {
                 let text = format!("the fake server does not support this operation on {resource}");
                 Err(rejection(405, text))
             }

@@ -181,7 +181,10 @@ impl OperatorCallContext<'_> {
             let verb = match verb {
                 TransactionVerb::Create => "create",
                 TransactionVerb::Update => "update",
-                TransactionVerb::Patch | TransactionVerb::Apply => "patch",
+                TransactionVerb::Patch
+                | TransactionVerb::Apply
+                | TransactionVerb::ThreeWayMerge
+                | TransactionVerb::ServerSideApply => "patch",
                 TransactionVerb::Delete => "delete",
             };
             let namespace = target.namespace.as_deref().unwrap_or_default();
