@@ -51,6 +51,8 @@ pub struct Params {
     pub field_validation: FieldValidation,
     /// The client's program name from its `User-Agent`, set by the HTTP layer.
     pub client_name: String,
+    /// Whether the header `Kubectl-Command` names `kubectl drain`, set by the HTTP layer.
+    pub is_kubectl_drain: bool,
     /// `force`, for server-side apply; none if absent.
     pub force: Option<bool>,
     /// `pretty`.

@@ -1,8 +1,8 @@
-//! Mentions a node's Mesos and native tasks in the responses that `kubectl drain` and
-//! `kubectl describe node` get, because these commands know only Pods.
+//! Makes `kubectl drain` fail while a node has Mesos or native tasks, and mentions them to
+//! `kubectl describe node` and to other programs that drain. All of these know only Pods.
 //!
 //! The text is computed for each request and never stored, because it depends on the caller. One who
-//! may not list the tasks of all namespaces gets the same text for every node.
+//! may not list the tasks of all namespaces gets the same warning for every node.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 use manifests::kinds::{GROUP, Task, VERSION};
@@ -10,6 +10,7 @@ use manifests::resources::Resources;
 use objects::keys;
 use objects::object::{self, ResponseObject};
 use objects::selector::Selector;
+use objects::status::StatusError;
 use objects::user::{AGENTS, RequestAttributes};
 use registry::read;
 use serde_json::{Value, json};
@@ -21,6 +22,31 @@ use crate::call::{EngineReply, RequestVerb, ResourceCall};
 const CONDITION: &str = "NonPodTasks";
 
 impl ApiEngine {
+    /// Refuses the list with which `kubectl drain` finds a node's Pods, if the node has other tasks.
+    /// kubectl would otherwise report it as drained. It has cordoned the node by then.
+    pub(super) fn check_kubectl_drain(&self, call: &ResourceCall) -> Result<(), StatusError> {
+        // With --pod-selector, the user does not ask for an empty node.
+        let wants_empty_node =
+            call.params.is_kubectl_drain && call.params.label_selector.is_empty();
+        if !wants_empty_node {
+            return Ok(());
+        }
+        let Some(node) = listed_node(call) else {
+            return Ok(());
+        };
+        let Some(description) = self.describe_non_pod_tasks(&node) else {
+            return Ok(());
+        };
+        Err(StatusError::conflict_text(if self.may_list_tasks(call) {
+            description
+        } else {
+            format!(
+                "node {node} also runs tasks that are not Pods. {}",
+                advice(&node)
+            )
+        }))
+    }
+
     /// Adds a warning to a write that leaves a Node cordoned and to a list of a node's Pods, and a
     /// condition to a Node that is read alone.
     pub(super) fn mention_non_pod_tasks(&self, call: &ResourceCall, reply: &mut EngineReply) {

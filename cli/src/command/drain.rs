@@ -25,8 +25,8 @@ pub(crate) struct Args {
     /// Names of agents
     #[arg(required = true, value_name = "AGENT")]
     agents: Vec<String>,
-    /// After this time, stop the remaining tasks regardless of disruption budgets and restart
-    /// policies [default: never]
+    /// After this time, stop the remaining tasks regardless of disruption budgets. Tasks that do not
+    /// restart need --force [default: never]
     #[arg(long, value_name = "TIME")]
     deadline: Option<Span>,
     /// Reason, shown to the owners of the evicted tasks
@@ -46,13 +46,13 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     timeout: WaitTimeout,
-    /// At a terminal, do not prompt before evicting Pods that have no controller
+    /// Also evict what will not come back: Pods without a controller and, at the deadline, tasks that do not restart
     #[arg(long)]
     force: bool,
     /// Leave the Pods of DaemonSets running. A drain always does; kubectl needs this flag
     #[arg(long)]
     ignore_daemonsets: bool,
-    /// Evict Pods with emptyDir volumes too. A drain always does; kubectl needs this flag
+    /// Also evict Pods and tasks that have emptyDir volumes, whose data is deleted
     #[arg(long)]
     delete_emptydir_data: bool,
     #[command(flatten)]
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let agents = read_agents(&cluster, &args.agents).await?;
     let agents: Vec<_> = agents.iter().map(|(agent, _)| agent).collect();
-    losses::confirm(&cluster, &args, &agents).await?;
+    losses::check(&cluster, &args, &agents).await?;
     // Clear the fields of any earlier drain, so that this one starts fresh.
     let patch = json!({ "spec": {
         "unschedulable": true,

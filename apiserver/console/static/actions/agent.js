@@ -56,7 +56,7 @@ export const drain = {
     });
     return {
       effect:
-        "It is cordoned, and its tasks are stopped as their disruption budgets allow; after the deadline, regardless of them. A task starts again elsewhere if its restart policy says so. A Pod is deleted, and only its controller can replace it.",
+        "It is cordoned, and its tasks are stopped as their disruption budgets allow; after the deadline, regardless of them. A task starts again elsewhere if its restart policy says so. A Pod is deleted, and only its controller can replace it. The data of emptyDir volumes is deleted.",
       fields: [
         ...(lost.length > 0 ? [notice("warn", warning)] : []),
         field("Deadline", deadline),

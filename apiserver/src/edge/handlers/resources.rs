@@ -17,8 +17,8 @@ use objects::{discovery, keys};
 use registry::authorize::agent_name;
 
 use super::{
-    agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews, run_history,
-    sandbox_files, scores, stoa_routes, uploads, view, watch,
+    agent_images, aggregation, claim_transfer, exec, explanations, node_proxy, overview, reviews,
+    run_history, sandbox_files, scores, stoa_routes, uploads, view, watch,
 };
 use crate::ambient;
 use crate::call::{EngineReply, RequestVerb, ResourceCall};
@@ -63,6 +63,9 @@ pub(crate) async fn handle(
     }
     substitute_permission(&path, &mut attributes);
     let authorizer = context.engine.authorizer();
+    let attributes = node_proxy::pods_permission(&attributes, request.uri())
+        .filter(|narrower| authorizer.authorize(&user, narrower).is_ok())
+        .unwrap_or(attributes);
     authorizer.authorize(&user, &attributes)?;
     let info = RequestInfo {
         user,
@@ -74,6 +77,10 @@ pub(crate) async fn handle(
     if uploads::serves(&info) {
         let _permit = current::acquire_permit().await?;
         return Box::pin(uploads::handle(context, &info, request)).await;
+    }
+    if super::backup_review::serves(&info.path) {
+        let _permit = current::acquire_permit().await?;
+        return Box::pin(super::backup_review::handle(context, &info, request)).await;
     }
     if explanations::serves(&info.path) {
         let uri = request.uri().clone();
@@ -320,6 +327,8 @@ async fn call(
     let (encoding, representation) =
         negotiate::accept(header_text(request.headers(), header::ACCEPT), form)?;
     params.client_name = client_name(verb, request.headers());
+    params.is_kubectl_drain = (request.headers().get("kubectl-command"))
+        .is_some_and(|command| command == "kubectl drain");
     let gzip = negotiate::accepts_gzip(header_text(request.headers(), header::ACCEPT_ENCODING));
     let record = request.extensions().get::<AuditRecord>().cloned();
     let annotations = record.as_ref().map(AuditRecord::annotations);

@@ -39,6 +39,16 @@ async fn mentions(fixture: &EngineFixture, node: &str) -> [String; 3] {
     ]
 }
 
+/// Returns the error of the list that `kubectl drain` sends, if there is one.
+async fn drain_error(fixture: &EngineFixture, node: &str) -> Option<String> {
+    let list = fixture.call("pods", None, |call| {
+        call.verb = RequestVerb::List;
+        call.params = Params::parse(&format!("fieldSelector=spec.nodeName%3D{node}")).unwrap();
+        call.params.is_kubectl_drain = true;
+    });
+    list.await.err().map(|error| error.message().to_owned())
+}
+
 #[tokio::test]
 async fn only_a_user_who_may_list_all_tasks_gets_their_number() {
     let mut fixture = EngineFixture::start().await;
@@ -67,6 +77,8 @@ async fn only_a_user_who_may_list_all_tasks_gets_their_number() {
                     counts nor drains such tasks; drain them with `stoa drain a1`";
     assert_eq!(mentions(&fixture, "a1").await, [expected; 3]);
     assert_eq!(mentions(&fixture, "a2").await, [""; 3]);
+    assert_eq!(drain_error(&fixture, "a1").await.unwrap(), expected);
+    assert_eq!(drain_error(&fixture, "a2").await, None);
 
     let rule = json!({"apiGroups": [""], "resources": ["nodes", "pods"], "verbs": ["*"]});
     fixture.grant("ann", "ClusterRole", json!([rule])).await;
@@ -82,4 +94,6 @@ async fn only_a_user_who_may_list_all_tasks_gets_their_number() {
         "{busy:?}"
     );
     assert_eq!(busy[2], "");
+    let error = drain_error(&fixture, "a1").await.unwrap();
+    assert!(error.starts_with("node a1 also runs tasks that"), "{error}");
 }

@@ -157,7 +157,14 @@ impl StopMethod {
             }
             Self::Drain => {
                 cluster
-                    .stoa(&["drain", "a1", "--deadline=1s", "--no-wait"])
+                    .stoa(&[
+                        "drain",
+                        "a1",
+                        "--force",
+                        "--delete-emptydir-data",
+                        "--deadline=1s",
+                        "--no-wait",
+                    ])
                     .await?
                     .ok()?;
                 wait_for_tasks(cluster, cases, is_evicted).await?;
