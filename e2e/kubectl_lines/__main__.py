@@ -3,7 +3,7 @@
 Each seed is one line, with empty, repeated and conflicting values among its arguments. Both programs run it on the same
 objects, which are restored after each. Status, field managers and generated values such as UIDs and times are ignored.
 
-A line fails if stoa changes an object that kubectl leaves alone, except for the Pod that a drain names. Any other
+A line fails if stoa changes an object that kubectl leaves alone. Any other
 difference needs a row in docs/reference/kubectl.md, and a predicate with the same id in judge.py. A failure prints both
 results and the command that repeats it. The system tier runs 100 lines.
 

@@ -292,6 +292,7 @@ class Generator:
         if self.line.verb == "drain":
             self.flag(50, "--ignore-daemonsets")
             self.flag(30, "--delete-emptydir-data")
+            self.flag(40, "--force")
 
 
 # The weight of each verb, and the method that builds its arguments.

@@ -45,8 +45,8 @@ class Comparison:
         # Rust exits with 101 after a panic.
         if self.stoa.code < 0 or self.stoa.code == 101:
             return "FAILED-crash"
-        # No entry of the list excuses this, except for the Pod that a drain names, and one new object.
-        if self.stoa.changes.keys() - self.kubectl.changes.keys() and not (self.drain_ownerless() or self.stoa_only()):
+        # No entry of the list excuses this, except for one new object.
+        if self.stoa.changes.keys() - self.kubectl.changes.keys() and not self.stoa_only():
             return "FAILED-changes-more"
         if difference := self.difference():
             return next((name for name, applies in LISTED.items() if applies(self)), f"FAILED-{difference}")
@@ -144,29 +144,8 @@ class Comparison:
         are_own = all(it and it["metadata"]["labels"].get("app", key.name) == key.name for key, it in services.items())
         return self.line.verb == "expose" and len(services) > 1 and services.keys() == self.kubectl.changes.keys() and are_own
 
-    def is_untyped_patch_of(self, field: str) -> bool:
-        return self.line.verb == "patch" and not self.line.has("--type") and f'"{field}":[' in (self.line.value("-p") or "")
-
-    def patch_merge(self) -> bool:
-        changes = self.stoa.changes.values()
-        return (
-            self.is_untyped_patch_of("ports")
-            and (self.kubectl.code == 0) == (self.stoa.code == 0)
-            and [port["name"] for service in changes if service for port in service["spec"]["ports"]] == ["admin"]
-            and re.search(r"(?m)^warning:", self.stoa.stderr) is not None
-        )
-
-    def patch_containers(self) -> bool:
-        return self.is_untyped_patch_of("containers") and self.is_refused("--type[ =]strategic", "--type[ =]merge")
-
-    def drain_ownerless(self) -> bool:
-        others = {key: value for key, value in self.stoa.changes.items() if key != POD}
-        return (
-            self.line.verb == "drain"
-            and "declare no controller" in self.kubectl.stderr
-            and others == self.kubectl.changes
-            and re.search(rf"\b{POD.name}\b", self.stoa.stderr) is not None
-        )
+    def drain_refused(self) -> bool:
+        return self.line.verb == "drain" and "declare no controller" in self.kubectl.stderr and self.is_refused("--force", rf"pod/{POD.name}\b")
 
 
 LISTED = {
@@ -181,9 +160,7 @@ LISTED = {
     "set-unchanged": Comparison.set_unchanged,
     "object-template": Comparison.object_template,
     "expose-several": Comparison.expose_several,
-    "patch-merge": Comparison.patch_merge,
-    "patch-containers": Comparison.patch_containers,
-    "drain-ownerless": Comparison.drain_ownerless,
+    "drain-refused": Comparison.drain_refused,
 }
 
 

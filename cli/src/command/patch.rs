@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// File that contains the patch
     #[arg(long, value_name = "FILE", conflicts_with = "patch")]
     patch_file: Option<PathBuf>,
-    /// merge (RFC 7396), json (RFC 6902) or, for built-in kinds, strategic [default: merge, unless that would drop containers or their fields]
+    /// merge (RFC 7396), json (RFC 6902) or, for Kubernetes' kinds, strategic [default: strategic if possible; otherwise merge, unless that would drop list items]
     #[arg(long = "type", value_name = "TYPE")]
     form: Option<PatchTypeArg>,
     /// Subresource, e.g. status
@@ -91,12 +91,13 @@ async fn patch_object(
         ("fieldManager", "stoa-patch"),
         ("fieldValidation", "Strict"),
     ];
-    let path = with_query(&path, &params);
-    if args.form.is_none() {
-        default_type::check(cluster, target, &path, &before, patch).await?;
-    }
-    let media = args.form.unwrap_or(PatchTypeArg::Merge).media_type();
-    let after = cluster.write(CliRequest::patch(path, media, patch)).await?;
+    let after = match args.form {
+        Some(form) => {
+            let request = CliRequest::patch(with_query(&path, &params), form.media_type(), patch);
+            cluster.write(request).await?
+        }
+        None => default_type::send(cluster, &path, &params, patch).await?,
+    };
     if let Some(form) = &args.output {
         return form.print(&after, &target.kind.label());
     }

@@ -289,7 +289,7 @@ pub(crate) fn maintenance_is_announced() {
         let plan = async |windows: Value| {
             let patch = json!({"spec": {"maintenance": windows}}).to_string();
             cluster
-                .stoa(&["patch", "agent/a1", "-p", &patch])
+                .stoa(&["patch", "agent/a1", "--type=merge", "-p", &patch])
                 .await?
                 .ok()
         };

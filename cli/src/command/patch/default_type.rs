@@ -1,121 +1,175 @@
-//! Checks a patch without `--type`. It is a merge patch, which replaces whole lists, whereas
-//! kubectl's default merges their entries by key. Dry runs of both show what would be lost.
+//! Sends a patch without `--type`. As with kubectl, it is a strategic merge patch, which merges lists
+//! by key. Other kinds than Kubernetes' own take only a merge patch, which replaces lists. For those,
+//! a dry run shows whether anything would be lost.
 
-use manifests::kinds::GROUP;
-use objects::strategic;
+use client::ApiRequestError;
 use serde_json::Value;
 
 use super::PatchTypeArg;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::output;
-use crate::target::TargetObject;
 
-const CONTAINER_LISTS: [&str; 3] = [".containers", ".initContainers", ".ephemeralContainers"];
+/// Maximum attempts when other clients write the object between the check and the patch.
+const ATTEMPTS_MAX: usize = 20;
 
-const CHOICES: &str =
-    "use --type strategic to merge lists as kubectl does, or --type merge to replace them";
+/// Lists that are one value, so that a new one can only replace the old.
+const COMMAND_LINES: [&str; 2] = ["command", "args"];
 
-const TASK_CHOICES: &str = "use --type json to change one field, or --type merge to replace the list; a Task has no --type strategic";
-
-/// Refuses a patch that would drop containers or their fields, and warns of other losses.
-pub(super) async fn check(
+/// Patches the object at `path`, and returns it. `query` is for the write.
+pub(super) async fn send(
     cluster: &ClusterConnection,
-    target: &TargetObject,
     path: &str,
-    live: &Value,
+    query: &[(&str, &str)],
     patch: &Value,
-) -> CliResult {
-    if !patch.is_object() || !depends_on_type(patch) {
-        return Ok(());
+) -> CliResult<Value> {
+    let write_path = with_query(path, query);
+    match try_patch(cluster, &write_path, PatchTypeArg::Strategic, patch).await {
+        Err(error) if error.code() == Some(415) => {}
+        result => return result.map_err(|error| cluster.to_cli_error(error)),
     }
-    let path = with_query(path, &[("dryRun", "All")]);
-    let dry_run = async |form: PatchTypeArg| {
-        let request = CliRequest::patch(&path, form.media_type(), patch);
-        cluster.send(request).await.map(|response| response.value)
-    };
-    let label = target.label();
-    let is_task = target.kind.id() == (GROUP, "tasks");
-    let by_key = dry_run(PatchTypeArg::Strategic).await;
-    // Custom resources have no merge keys, so kubectl would not keep anything either.
-    if !is_task && by_key.as_ref().is_err_and(|e| e.code() == Some(415)) {
-        return Ok(());
+    let merge = PatchTypeArg::Merge.media_type();
+    if !patch.is_object() || !has_list(patch) {
+        return cluster
+            .write(CliRequest::patch(write_path, merge, patch))
+            .await;
     }
-    let replaced = match dry_run(PatchTypeArg::Merge).await {
-        Ok(object) => object,
-        Err(error) if by_key.is_ok() && matches!(error.code(), Some(400 | 422)) => {
-            let text = format!("without --type, this patch would make {label} invalid");
-            let cause = cluster.to_cli_error(error).text();
-            return Err(CliError::usage(text).with_cause(cause).hint(CHOICES));
+
+    let has_precondition = ObjectIdentity::of(patch).resource_version.is_some();
+    let dry_run_path = with_query(&write_path, &[("dryRun", "All")]);
+    let mut attempts = 1..ATTEMPTS_MAX;
+    loop {
+        let live = cluster.fetch(CliRequest::get(path)).await?;
+        let patched = cluster
+            .fetch(CliRequest::patch(&dry_run_path, merge, patch))
+            .await?;
+        refuse_losses(&lossy_lists("", patch, &live, &patched))?;
+
+        // An item that another client adds after the check must not be lost either.
+        let mut guarded = patch.clone();
+        if !has_precondition && (patch["metadata"].is_object() || patch.get("metadata").is_none()) {
+            guarded["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
-        Err(error) => return Err(cluster.to_cli_error(error)),
-    };
-    let by_key = by_key.unwrap_or_else(|_rejected| merge_locally(target, is_task, live, patch));
-    let lists = lossy_lists("", patch, &by_key, &replaced);
-    let has_containers = |list: &&String| CONTAINER_LISTS.iter().any(|name| list.ends_with(name));
-    if let Some(list) = lists.iter().find(has_containers) {
-        let text = format!(
-            "without --type, this patch would remove the containers or fields in {list} of {label} \
-             that it does not mention"
-        );
-        return Err(CliError::usage(text).hint(if is_task { TASK_CHOICES } else { CHOICES }));
+        match try_patch(cluster, &write_path, PatchTypeArg::Merge, &guarded).await {
+            Err(error) if error.is_conflict() && attempts.next().is_some() => {}
+            result => return result.map_err(|error| cluster.to_cli_error(error)),
+        }
     }
-    if !lists.is_empty() && !is_task {
-        let lists = lists.join(", ");
-        output::warn(&[format!(
-            "the patch replaces all of {lists} in {label}; {CHOICES}"
-        )]);
-    }
-    Ok(())
 }
 
-/// Returns true if a patch has a list, or a directive such as `$patch`.
-fn depends_on_type(patch: &Value) -> bool {
+async fn try_patch(
+    cluster: &ClusterConnection,
+    path: &str,
+    form: PatchTypeArg,
+    patch: &Value,
+) -> Result<Value, ApiRequestError> {
+    let response = cluster
+        .send(CliRequest::patch(path, form.media_type(), patch))
+        .await?;
+    output::warn(&response.warnings);
+    Ok(response.value)
+}
+
+fn refuse_losses(lists: &[String]) -> CliResult {
+    if lists.is_empty() {
+        return Ok(());
+    }
+    let lists = lists.join(", ");
+    let text = format!("this patch would remove what it does not repeat from {lists}");
+    Err(CliError::usage(text).hint(
+        "this kind cannot merge lists: use --type json to change one item, or --type merge to replace the list",
+    ))
+}
+
+fn has_list(patch: &Value) -> bool {
     let mut fields = patch.as_object().into_iter().flatten();
-    patch.is_array() || fields.any(|(name, value)| name.starts_with('$') || depends_on_type(value))
+    patch.is_array() || fields.any(|(_, value)| has_list(value))
 }
 
-/// Merges by key where the server will not. A Task has its containers where a Pod has them.
-fn merge_locally(target: &TargetObject, is_task: bool, live: &Value, patch: &Value) -> Value {
-    let mut object = live.clone();
-    let merged = if is_task {
-        strategic::merge("v1", "Pod", &mut object, patch)
-    } else {
-        strategic::merge(
-            &target.kind.api_version(),
-            &target.kind.kind,
-            &mut object,
-            patch,
-        )
-    };
-    merged.map_or_else(|_invalid| live.clone(), |_warnings| object)
-}
-
-/// Returns the paths of the patch's lists in which `replaced` lacks something that `by_key` has.
-fn lossy_lists(path: &str, patch: &Value, by_key: &Value, replaced: &Value) -> Vec<String> {
-    if patch.is_array() && !contains(replaced, by_key) {
+/// Returns the paths of the patch's lists from which something is gone. An empty list asks for that.
+fn lossy_lists(path: &str, patch: &Value, live: &Value, patched: &Value) -> Vec<String> {
+    if patch.as_array().is_some_and(|items| !items.is_empty()) && !keeps(live, patched) {
         return vec![path.to_owned()];
     }
     let fields = patch.as_object().into_iter().flatten();
-    let lists = fields.flat_map(|(name, value)| {
-        lossy_lists(
-            &format!("{path}.{name}"),
-            value,
-            &by_key[name],
-            &replaced[name],
-        )
-    });
-    lists.collect()
+    fields
+        .filter(|(name, _)| !COMMAND_LINES.contains(&name.as_str()))
+        .flat_map(|(name, value)| {
+            lossy_lists(
+                &format!("{path}.{name}"),
+                value,
+                &live[name],
+                &patched[name],
+            )
+        })
+        .collect()
 }
 
-fn contains(whole: &Value, part: &Value) -> bool {
-    match part {
+/// Whether `new` has every field and list item of `old`. Values may differ.
+fn keeps(old: &Value, new: &Value) -> bool {
+    match old {
         Value::Null => true,
-        Value::Object(fields) => fields.iter().all(|(name, it)| contains(&whole[name], it)),
-        Value::Array(entries) => entries
-            .iter()
-            .enumerate()
-            .all(|(n, it)| contains(&whole[n], it)),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) => whole == part,
+        Value::Object(fields) => fields.iter().all(|(name, value)| {
+            if COMMAND_LINES.contains(&name.as_str()) {
+                !new[name].is_null()
+            } else {
+                keeps(value, &new[name])
+            }
+        }),
+        Value::Array(items) => items.iter().all(|item| {
+            let mut candidates = new.as_array().into_iter().flatten();
+            candidates.any(|other| is_same_item(item, other) && keeps(item, other))
+        }),
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => !new.is_null(),
+    }
+}
+
+/// An item is known by its name, or else by all of its values.
+fn is_same_item(old: &Value, new: &Value) -> bool {
+    match (old.get("name"), old.as_object()) {
+        (Some(name), _) => new["name"] == *name,
+        (None, Some(fields)) => fields.iter().all(|(name, value)| new[name] == *value),
+        (None, None) => old == new,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_list_may_grow_and_change_but_not_shrink() {
+        let live = json!({
+            "users": ["a"], "command": ["a", "b"], "windows": [{"from": 1}],
+            "ports": [{"name": "a", "port": 1, "protocol": "TCP"}],
+        });
+        for (patch, is_lossy) in [
+            (
+                json!({"users": ["b", "a"], "command": ["c"], "new": [1]}),
+                false,
+            ),
+            (json!({"users": []}), false),
+            (json!({"users": ["b"]}), true),
+            (
+                json!({"windows": [{"from": 1, "until": 2}, {"from": 3}]}),
+                false,
+            ),
+            (json!({"windows": [{"from": 3}]}), true),
+            (
+                json!({"ports": [{"name": "a", "port": 2, "protocol": "TCP"}]}),
+                false,
+            ),
+            (json!({"ports": [{"name": "a", "port": 2}]}), true),
+            (
+                json!({"ports": [{"name": "b", "port": 1, "protocol": "TCP"}]}),
+                true,
+            ),
+        ] {
+            let lists = lossy_lists("", &patch, &live, &patch);
+            assert_eq!(!lists.is_empty(), is_lossy, "{patch}");
+        }
     }
 }
