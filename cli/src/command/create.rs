@@ -2,6 +2,8 @@
 
 mod data;
 
+mod env_file;
+
 mod tenant;
 
 mod workload;

@@ -115,7 +115,7 @@ async fn set_up(cluster: &TestCluster) -> TestResult<()> {
     std::fs::create_dir_all(cluster.root().join("files/skipped"))?;
     for (name, content) in [
         ("objects.yaml", OBJECTS.as_bytes()),
-        ("app.env", b"# comment\n\n  A=\"b c\" \r\nB=\nHOME\n"),
+        ("app.env", b"# comment\n\n  A=b c\r\nB=\nHOME\n"),
         ("files/text", "gr\u{fc}n\n".as_bytes()),
         ("files/binary", b"\xff\x00"),
     ] {

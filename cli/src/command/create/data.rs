@@ -16,11 +16,15 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use serde_json::{Value, json};
 
+use super::env_file;
 use crate::command::write::key_value;
 use crate::exit::{CliError, CliResult};
 
+/// A file of another format has a problem on every line.
+const ENV_PROBLEMS_MAX: usize = 20;
+
 /// A key and its value.
-type DataEntry = (String, Vec<u8>);
+pub(super) type DataEntry = (String, Vec<u8>);
 
 /// The name and the entries of a ConfigMap or Secret.
 #[derive(Debug, clap::Args)]
@@ -33,7 +37,7 @@ pub(super) struct DataFlags {
     /// A file as an entry, by default under its name, or each file of a directory; may be repeated
     #[arg(long, value_delimiter = ',', value_parser = NonEmptyStringValueParser::new(), value_name = "[KEY=]PATH")]
     from_file: Vec<String>,
-    /// A file with a KEY=VALUE on each line; may be repeated
+    /// A file with a KEY=VALUE on each line, without quotes; may be repeated
     #[arg(long, value_delimiter = ',', value_name = "FILE")]
     from_env_file: Vec<PathBuf>,
 }
@@ -151,28 +155,14 @@ fn file_entries(source: &str) -> CliResult<Vec<DataEntry>> {
     files.map(|file| entry(&file.path())).collect()
 }
 
-/// Reads lines of `KEY=VALUE`. Quotes are part of the value. A key alone takes its value from the
-/// environment.
 fn env_file_entries(file: &Path) -> CliResult<Vec<DataEntry>> {
-    let text = String::from_utf8(read(file)?).map_err(|e| unreadable(file).with_cause(e))?;
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    let lines = lines.map(str::trim_start).zip(1..);
-    let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    let entries = lines.map(|(line, number)| {
-        let (key, value) = match line.split_once('=') {
-            Some((key, value)) => (key, Some(value)),
-            None => (line, None),
-        };
-        if names::data_key(key).is_some() {
-            let file = file.display();
-            return Err(CliError::new(format!(
-                "{file}, line {number}: expected KEY=VALUE"
-            )));
-        }
-        let inherited = || std::env::var_os(key).unwrap_or_default().into_vec();
-        Ok((key.to_owned(), value.map_or_else(inherited, Vec::from)))
-    });
-    entries.collect()
+    let variable = |key: &str| std::env::var_os(key).map(OsStringExt::into_vec);
+    env_file::parse(&read(file)?, variable).map_err(|problems| {
+        let file = file.display();
+        let lines = problems.iter().take(ENV_PROBLEMS_MAX);
+        let lines = lines.map(|(number, problem)| format!("{file}, line {number}: {problem}"));
+        CliError::new(Vec::from_iter(lines).join("\nerror: "))
+    })
 }
 
 fn read(file: &Path) -> CliResult<Vec<u8>> {
