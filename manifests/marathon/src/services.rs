@@ -123,6 +123,39 @@ fn vips(port: &ConvertedPort<'_>) -> Vec<(String, i32)> {
     vips.collect()
 }
 
+/// The settings of marathon-lb that do not decide who can reach or read a service.
+const LB_TUNING: [&str; 12] = [
+    "BACKEND_HTTP_HEALTHCHECK_OPTIONS",
+    "BACKEND_TCP_HEALTHCHECK_OPTIONS",
+    "BACKEND_STICKY_OPTIONS",
+    "BACKEND_WEIGHT",
+    "BALANCE",
+    "DEPLOYMENT_ALT_PORT",
+    "DEPLOYMENT_COLOUR",
+    "DEPLOYMENT_GROUP",
+    "MODE",
+    "PATH",
+    "PORT",
+    "STICKY",
+];
+
+/// Reports a label of marathon-lb other than a VHOST. Any that is not known to be harmless may hold a
+/// password, an allowlist or TLS, without which the Ingress would open the service to everybody.
+fn report_lb_setting(label: &SourceField<'_>, setting: &str, is_published: bool) {
+    let may_protect = match setting {
+        "GROUP" => label.text().is_some_and(|group| group == "internal"),
+        _ => !LB_TUNING.contains(&setting),
+    };
+    if is_published && may_protect {
+        label.error(
+            "may restrict access, but cannot be converted; remove it, run `stoa convert`, and \
+             give the Ingress the same protection before you apply it",
+        );
+    } else if setting != "GROUP" && !(setting == "PATH" && is_published) {
+        label.warn("has no effect: of marathon-lb's labels, only VHOST and PATH are converted");
+    }
+}
+
 /// Converts `HAPROXY_n_VHOST` and `HAPROXY_n_PATH`.
 fn ingress_rules(
     service: &str,
@@ -138,11 +171,10 @@ fn ingress_rules(
         let (index, setting) = rest.split_once('_').unwrap_or(("", rest));
         let has_host = labels.contains_key(format!("HAPROXY_{index}_VHOST").as_str());
         if setting != "VHOST" {
-            if setting != "GROUP" && !(setting == "PATH" && has_host) {
-                label.warn(
-                    "has no effect: of marathon-lb's labels, only VHOST and PATH are converted",
-                );
-            }
+            // A label without an index is for all ports.
+            let is_published =
+                has_host || (index.is_empty() && labels.keys().any(|key| key.ends_with("_VHOST")));
+            report_lb_setting(label, setting, is_published);
             continue;
         }
         let Some(port) = index
