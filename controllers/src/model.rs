@@ -53,7 +53,7 @@ pub(crate) use shape::{
     ClaimLocation, ClaimRule, CsiClaim, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
 };
 pub use task::{CachedChoice, CachedPodSettings, CachedTask, WaitingLaunch};
-pub(crate) use task::{CachedRequeue, CachedRunTerms, MesosAckState, RequeueCause};
+pub(crate) use task::{CachedRequeue, CachedRunTerms, MesosAckState, RequeueCause, StartOutcome};
 pub(crate) use task_times::{BOOKING_LEAD, EVICTED_RUN_MIN, OFFER_LEAD, offer_limit, offer_stay};
 
 /// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has

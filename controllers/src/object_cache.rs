@@ -33,6 +33,7 @@ mod shape_labels;
 mod placeholders;
 
 mod failures;
+mod start_failures;
 
 mod pilots;
 
@@ -97,6 +98,7 @@ impl ObjectCache {
                 self.bound_tasks.observe(delta);
                 self.launches.observe(delta);
                 self.failures.observe(delta, now);
+                self.start_failures.observe(delta, now);
                 self.pilots.observe(delta);
             }
             self.index.observe_topology(change);

@@ -275,7 +275,7 @@ pub(crate) fn check_agent(
     request: &PlacementRequest<'_>,
     now: UnixMillis,
 ) -> Result<(), PlacementObstacle> {
-    if !agent.is_ready() {
+    if !agent.is_ready() || (agent.cannot_start_runs() && !agent.has_disk_pressure()) {
         return Err(PlacementObstacle::NotReady);
     }
     let is_exempt = account.is_only_cordoned && request.ignores_cordon(agent);

@@ -50,6 +50,8 @@ mod stranded;
 
 mod stranded_volumes;
 
+mod suspect_agents;
+
 mod taints;
 
 mod task_expiry;
@@ -91,6 +93,7 @@ pub(crate) fn all(agent_timeout: Span) -> Vec<Box<dyn Reconciler>> {
         Box::new(liveness::AgentLivenessReconciler::new(agent_timeout)),
         Box::new(stranded::StrandedTaskReconciler::default()),
         Box::new(lost::LostTaskReconciler::new(agent_timeout)),
+        Box::new(suspect_agents::SuspectAgentReconciler::default()),
         Box::new(frameworks::FrameworkReconciler::default()),
         Box::new(groups::GroupReconciler::default()),
         Box::new(dependencies::DependencyReconciler::default()),

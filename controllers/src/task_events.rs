@@ -126,7 +126,7 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
         TaskState::Dropped => (
             true,
             "Dropped",
-            format!("run {run} did not start{status_text}"),
+            format!("run {run} did not start on agent {agent}{status_text}"),
         ),
         TaskState::Gone | TaskState::GoneByOperator => (
             true,

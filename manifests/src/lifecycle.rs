@@ -1,6 +1,7 @@
 //! The task lifecycle: states, events and the table of legal transitions.
 
 mod changes;
+mod dropped;
 mod end;
 mod evicted;
 mod lost;
@@ -15,6 +16,8 @@ use std::fmt;
 
 #[doc(hidden)]
 pub use changes::{CHANGES, Effect, SpecChangeRule, restarting_fields};
+#[doc(hidden)]
+pub use dropped::{AWAITS_OTHER_AGENT, HOST_FAILED, POD_DROPPED, avoided_agents, is_start_failure};
 #[doc(hidden)]
 pub use end::{
     AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, OOM_KILLED, REQUEUED, SPEC_CHANGED, is_success,

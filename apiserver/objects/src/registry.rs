@@ -136,6 +136,8 @@ pub enum ColumnSource {
     Duration(JsonPathExpr),
     /// The next of the cells that the kind's strategy computes.
     Strategy,
+    /// An Agent's phase, unless that is `Ready` and the agent cannot start runs.
+    AgentPhase,
     /// The object's health.
     Health,
     /// The entries of a ResourceQuota, each as `name: used/hard`.

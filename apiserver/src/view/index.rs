@@ -32,7 +32,10 @@ pub(crate) struct ViewIndex {
 impl ViewIndex {
     pub(crate) fn new(resource: Arc<ResourceDescriptor>, query: ViewQuery) -> Self {
         let is_literal = |column: &Column| {
-            matches!(column.source, ColumnSource::First(_) | ColumnSource::Health)
+            matches!(
+                column.source,
+                ColumnSource::First(_) | ColumnSource::AgentPhase | ColumnSource::Health
+            )
         };
         let is_unescaped = |c: char| matches!(c, ' '..='~') && c != '"' && c != '\\';
         Self {

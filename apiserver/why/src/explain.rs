@@ -232,6 +232,11 @@ fn headline(task: &Task, status: &TaskStatus) -> Phrase {
             Some(waiting) => phrase!("is pending: {summary}", summary = waiting.summary),
             None => phrase!("is pending: the scheduler has not considered it yet"),
         },
+        TaskState::Staging if status.message.is_some() => phrase!(
+            "is bound to agent {agent}{cause}",
+            agent,
+            cause = reason_suffix(status)
+        ),
         TaskState::Staging => phrase!(
             "is bound to agent {agent}, which has not responded yet",
             agent

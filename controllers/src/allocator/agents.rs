@@ -37,7 +37,8 @@ impl AgentAvailability {
             .on_agent(name)
             .any(|offer| !offer.is_current_term && offer.may_be_accepted());
         let usable = cache.agents.get(name).filter(|agent| {
-            let is_healthy = agent.is_ready() && !agent.has_disk_pressure();
+            let is_healthy =
+                agent.is_ready() && !agent.has_disk_pressure() && !agent.cannot_start_runs();
             let is_leaving =
                 agent.meta.deleting || self.retiring.contains(name) || agent.ends_at().is_some();
             is_healthy && !is_leaving && !has_inherited_offers

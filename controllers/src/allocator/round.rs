@@ -16,6 +16,7 @@ mod displace;
 mod gang;
 mod grant;
 mod offer_sizes;
+mod other_agents;
 mod revocable;
 mod target;
 mod turn;

@@ -23,6 +23,10 @@ pub(crate) fn describe_obstacle(
     agent: &CachedAgent,
 ) -> (Cause, String) {
     let cause = match obstacle {
+        PlacementObstacle::NotReady if agent.is_ready() && agent.cannot_start_runs() => {
+            let text = "cannot start runs; `stoa why -A` shows an administrator the cause";
+            return (Cause::AgentNotReady, text.to_owned());
+        }
         PlacementObstacle::NotReady => {
             return (Cause::AgentNotReady, format!("is {:?}", agent.phase));
         }

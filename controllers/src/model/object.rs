@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
 use manifests::duration::Span;
 use manifests::feasibility::AgentProperties;
-use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
 use manifests::kinds::agent_group::{HostProvisioning, HostState, is_borrowed};
 use manifests::kinds::pool::BidBudget;
 use manifests::kinds::{
@@ -352,6 +352,12 @@ impl CachedAgent {
     pub fn has_disk_pressure(&self) -> bool {
         let pressed = |c: &Condition| c.kind == DISK_PRESSURE && c.status == "True";
         self.conditions.iter().any(pressed)
+    }
+
+    /// Whether the agent's own test of a start fails, so that it accepts no new tasks.
+    #[must_use]
+    pub fn cannot_start_runs(&self) -> bool {
+        starts_failing(&self.conditions).is_some()
     }
 
     /// Returns the properties that decide which tasks the agent suits.

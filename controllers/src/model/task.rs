@@ -124,6 +124,8 @@ pub struct CachedTask {
     pub request_error: Option<String>,
     /// The status message of the current or last run, or else its reason.
     pub status_text: Option<String>,
+    /// Whether the current or last run has started, once that is known.
+    pub start: Option<StartOutcome>,
     /// Exit code of the last run.
     pub exit_code: Option<i32>,
     /// The submitter as whose account the next run executes, if it does.
@@ -150,6 +152,19 @@ pub struct CachedRequeue {
     pub ended_as: TaskState,
     /// When the task became pending again.
     pub at: UnixMillis,
+    /// Whether the task keeps off the agents on which it could not start.
+    pub avoids_agents: bool,
+}
+
+/// What a run has shown about the ability of its agent to start it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartOutcome {
+    /// Its command has run.
+    Started,
+    /// It could not start, and another agent is tried.
+    Refused,
+    /// It could not start, and that is its result.
+    Failed,
 }
 
 /// A parsed `status.choice`.

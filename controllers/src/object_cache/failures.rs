@@ -29,6 +29,8 @@ struct FailureCount {
 pub(crate) struct TaskFailures<'a> {
     of_owner: Option<&'a AgentFailures>,
     of_account: Option<&'a AgentFailures>,
+    /// The task's namespace, while work has failed to start on some agent.
+    pub(crate) namespace: Option<&'a ObjectName>,
 }
 
 /// The recent failures, by task or workload.
@@ -68,23 +70,26 @@ impl TaskFailures<'_> {
     }
 
     /// Returns a value that is equal for the tasks that share their failures.
-    pub(crate) fn id(&self) -> [Option<*const AgentFailures>; 2] {
-        [self.of_owner, self.of_account].map(|failures| failures.map(std::ptr::from_ref))
+    pub(crate) fn id(&self) -> ([Option<*const AgentFailures>; 2], Option<ObjectName>) {
+        let own = [self.of_owner, self.of_account].map(|failures| failures.map(std::ptr::from_ref));
+        (own, self.namespace.cloned())
     }
 }
 
 impl ObjectCache {
     /// Returns where the task, or other Pods of its workload, have failed, and where its account is missing.
-    pub(crate) fn failures_of(&self, task: &CachedTask) -> Option<TaskFailures<'_>> {
+    pub(crate) fn failures_of<'a>(&'a self, task: &'a CachedTask) -> Option<TaskFailures<'a>> {
         let by_owner = Some(&self.failures.by_owner).filter(|all| !all.is_empty());
         let of_owner = by_owner.and_then(|all| all.get(&owner(task)));
         let of_account = task
             .host_account
             .as_ref()
             .and_then(|account| self.failures.by_account.get(&task.key.sibling(account)));
-        (of_owner.is_some() || of_account.is_some()).then_some(TaskFailures {
+        let has_suspects = self.start_failures.agents().next().is_some();
+        (of_owner.is_some() || of_account.is_some() || has_suspects).then_some(TaskFailures {
             of_owner,
             of_account,
+            namespace: has_suspects.then_some(&task.key.namespace),
         })
     }
 }
@@ -101,7 +106,8 @@ impl FailureIndex {
             }
         }
         let has_failed = |task: &&CachedTask| {
-            matches!(task.state, TaskState::Failed | TaskState::Error) && !task.is_stopping()
+            let states = [TaskState::Failed, TaskState::Error, TaskState::Dropped];
+            states.contains(&task.state) && !task.is_stopping()
         };
         let [old, new] =
             [&delta.old, &delta.new].map(|version| version.as_deref().filter(has_failed));

@@ -26,6 +26,7 @@ use super::pilots::PilotIndex;
 use super::placeholders::Placeholders;
 use super::pool_access::NamespacePoolIndex;
 use super::quotas::QuotaUsageIndex;
+use super::start_failures::StartFailureIndex;
 use super::victim_index::VictimIndex;
 use super::waiting_launches::WaitingLaunchIndex;
 use super::{AssumedEvictions, KindCache, ListWatchEvent, ObjectDelta};
@@ -102,6 +103,7 @@ macro_rules! make {
             pub(super) bound_tasks: BoundTaskIndex,
             pub(super) launches: WaitingLaunchIndex,
             pub(super) failures: FailureIndex,
+            pub(super) start_failures: StartFailureIndex,
             pub(super) pilots: PilotIndex,
             pub(super) confinements: NamespacePoolIndex,
             /// Tasks whose eviction is decided but not yet observed.

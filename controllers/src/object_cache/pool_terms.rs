@@ -39,7 +39,7 @@ impl ObjectCache {
             run_time: Some(self.run_time_of(&pool.name)).filter(|run_time| run_time.sets_terms()),
             backfill_until: needed.map(MicroTime),
             price_millionths: bid_max.map(|max| bid_millionths(pool, task).min(max)),
-            peers: Vec::new(),
+            ..RunTerms::default()
         }
     }
 

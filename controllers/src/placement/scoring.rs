@@ -30,6 +30,10 @@ const FAILURE_WEIGHT: i64 = 1_000;
 /// ten failures. It is no filter, because one fault of the network can give all agents a condition.
 const NETWORK_FAULT_WEIGHT: i64 = 10_000;
 
+/// Penalty for an agent on which work could not start that has started on another. It outweighs a hundred
+/// failures. It is no filter, because users can produce that evidence.
+const SUSPECT_WEIGHT: i64 = 100_000;
+
 /// Penalty for an agent that lacks the submitter's account. A run is certain to fail there, so it outweighs
 /// a thousand failures elsewhere. It is no filter, because only a run shows that the account now exists.
 const MISSING_ACCOUNT_WEIGHT: i64 = 1_000_000;
@@ -87,10 +91,14 @@ pub(super) fn penalty(
     let lacks_account = request
         .failures
         .is_some_and(|failures| failures.lacks_account(&agent.name, now));
+    let namespace = request.failures.and_then(|failures| failures.namespace);
+    let is_suspect =
+        namespace.is_some_and(|own| cache.start_failures().is_suspect(&agent.name, own, now));
     let is_idle = account.is_removable && cache.work_on(&agent.name).next().is_none();
     let is_bridged = request.shapes.iter().any(|shape| shape.is_bridged);
     FAILURE_WEIGHT * i64::from(failures)
         + MISSING_ACCOUNT_WEIGHT * i64::from(lacks_account)
+        + SUSPECT_WEIGHT * i64::from(is_suspect)
         + NETWORK_FAULT_WEIGHT * i64::from(is_bridged && has_network_fault(agent))
         + IDLE_WEIGHT * i64::from(is_idle)
         + distance

@@ -1,7 +1,8 @@
 //! Performs the steps of the task lifecycle that no agent performs. It removes the finalizer of a
 //! terminated task, terminates a task that was killed while pending, requeues a task for a retry,
-//! and shortens an overlong backoff.
+//! shortens an overlong backoff, and lets a task try again the agents on which it could not start.
 
+mod avoidance;
 mod backoff;
 mod evicted;
 mod finalize;
@@ -28,7 +29,8 @@ impl Reconciler for TaskReconciler {
             && (task.state.is_terminal()
                 || task.killed
                 || task.meta.deleting
-                || task.capped_backoff_end.is_some())
+                || task.capped_backoff_end.is_some()
+                || avoidance::end_of(task).is_some())
         {
             self.work_queue.mark(task.key.clone());
         }
@@ -43,11 +45,14 @@ impl Reconciler for TaskReconciler {
             let needs = finalize::finalize(task, now)
                 .or_else(|| retry::retry(task, now))
                 .or_else(|| evicted::report_eviction(task))
-                .or_else(|| backoff::shorten(task, now));
+                .or_else(|| backoff::shorten(task, now))
+                .or_else(|| avoidance::end(task, now));
             if let Some(operations) = needs {
                 let object = object_ref(&**task);
                 result.writes.push(ReconcileWrite { object, operations });
                 self.work_queue.write_started(key);
+            } else if let Some(at) = avoidance::end_of(task) {
+                self.work_queue.mark_at(key, at);
             }
         }
         result.wake_at = self.work_queue.next_wake();

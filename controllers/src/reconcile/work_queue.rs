@@ -53,6 +53,11 @@ impl<T: Ord + Clone> WorkQueue<T> {
         self.delayed.insert(now + self.retry_delay, key);
     }
 
+    /// Marks an object for reconciliation at this time.
+    pub(crate) fn mark_at(&mut self, key: T, at: UnixMillis) {
+        self.delayed.insert(at, key);
+    }
+
     /// Removes and returns the objects that are due.
     pub(crate) fn take_due(&mut self, now: UnixMillis) -> BTreeSet<T> {
         while let Some(key) = self.delayed.pop_due(now) {

@@ -36,6 +36,8 @@ type KindConditions = &'static [(&'static str, ConditionMeaning)];
 const AGENT: KindConditions = &[
     // The phase says whether it is unreachable, and a shutdown is intended.
     ("Ready", Informs),
+    (agent::STARTS_FAILING, ProblemIfTrue(Failing)),
+    (agent::SOME_STARTS_FAILING, ProblemIfTrue(Degraded)),
     (agent::NETWORK_UNAVAILABLE, ProblemIfTrue(Failing)),
     (agent::NETWORK_DEGRADED, ProblemIfTrue(Failing)),
     (agent::NETWORK_POLICY_UNENFORCED, ProblemIfTrue(Failing)),

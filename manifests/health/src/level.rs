@@ -52,6 +52,7 @@ impl Health {
             | "Unconfirmed"
             | "RunMissed"
             | "StoreQuotaFull"
+            | "LimitsNotEnforced"
             | "NoAllowedClients"
             | "NoNodes"
             | "NotReady"

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::explain::Cause;
 use manifests::kinds::{Task, TaskStatus};
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::{AGENT_REBOOTED, TaskState};
 
 use crate::container::{self, CRASH_LOOP, RESTART_MEMORY_MAX, RESTART_MEMORY_MIN};
 use crate::dependency::UnmetDependency;
@@ -94,6 +94,10 @@ pub fn of_task(task: &Task, now: Timestamp) -> Health {
         TaskState::Finished => return HealthLevel::Completed.into(),
         // A failed Mesos health check kills the task.
         TaskState::Killed if status.healthy == Some(false) => return Health::problem("Unhealthy"),
+        // Nobody has asked for this stop, and the work is not done.
+        TaskState::Killed if status.reason.as_deref() == Some(AGENT_REBOOTED) => {
+            return failed(Some(AGENT_REBOOTED), containers, now);
+        }
         TaskState::Killed => return HealthLevel::Stopped.into(),
         TaskState::Unreachable => return Health::problem("Unreachable"),
         TaskState::Failed

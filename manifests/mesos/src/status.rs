@@ -233,7 +233,7 @@ fn eviction_reason(from: &TaskStatus) -> Option<&'static str> {
 fn mesos_reason(stoa_reason: &str) -> Option<&'static str> {
     Some(match stoa_reason {
         "CommandFailed" | "CommandSignaled" => "REASON_COMMAND_EXECUTOR_FAILED",
-        "LaunchFailed" | "FetchFailed" => "REASON_CONTAINER_LAUNCH_FAILED",
+        "LaunchFailed" | "FetchFailed" | "HostFailed" => "REASON_CONTAINER_LAUNCH_FAILED",
         "DeadlineExceeded" => "REASON_MAX_COMPLETION_TIME_REACHED",
         "MemoryLimit" => "REASON_CONTAINER_LIMITATION_MEMORY",
         "MachineOutOfMemory" | "ProcessLimit" => "REASON_CONTAINER_LIMITATION",

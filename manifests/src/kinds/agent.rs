@@ -18,6 +18,34 @@ use crate::resources::ResourceList;
 /// Condition that is True while the agent's disk is nearly full. The agent then gets no new tasks.
 pub const DISK_PRESSURE: &str = "DiskPressure";
 
+/// Condition that is True while the agent's own test of a start fails. The agent then gets no new tasks.
+pub const STARTS_FAILING: &str = "StartsFailing";
+
+/// The reason of [`STARTS_FAILING`], which tables show in place of the phase.
+pub const CANNOT_START_RUNS: &str = "CannotStartRuns";
+
+/// Condition that is True after work has failed to start on the agent, and has started on another.
+pub const SOME_STARTS_FAILING: &str = "SomeStartsFailing";
+
+/// Returns the condition [`STARTS_FAILING`], if it is True.
+#[must_use]
+pub fn starts_failing(conditions: &[Condition]) -> Option<&Condition> {
+    let mut all = conditions.iter();
+    all.find(|condition| condition.kind == STARTS_FAILING && condition.status == "True")
+}
+
+/// How an entry of `notEnforced` starts if the host has no usable cpu controller.
+pub const NO_CPU_LIMIT: &str = "cpus: no CPU shares or limits";
+
+/// The same for the memory controller.
+pub const NO_MEMORY_LIMIT: &str = "mem: no memory limit";
+
+/// Whether an entry of `notEnforced` is about CPU or memory limits.
+#[must_use]
+pub fn is_about_limits(note: &str) -> bool {
+    note.starts_with(NO_CPU_LIMIT) || note.starts_with(NO_MEMORY_LIMIT)
+}
+
 /// Condition of a draining agent. While tasks remain it is False and says what blocks them.
 pub const DRAINED: &str = "Drained";
 
@@ -149,7 +177,7 @@ pub struct AgentSpec {
     /// here, and the agent is drained when a window starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<Maintenance>,
-    /// The names of the GPUs that get no new runs. `stoa cordon --gpu` adds one.
+    /// The UUIDs or names of the GPUs that get no new runs. `stoa cordon --gpu` adds one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disabled_gpus: Vec<String>,
     /// Static reservations for pools, set when the agent starts (`stoa agent --reserve`).
@@ -191,7 +219,8 @@ impl Agent {
             .map(|status| status.gpu_cards.clone())
             .unwrap_or_default();
         for card in &mut cards {
-            if self.spec.disabled_gpus.contains(&card.name) {
+            let mut disabled = self.spec.disabled_gpus.iter();
+            if disabled.any(|name| card.is_called(name)) {
                 card.health = GpuHealth::Disabled;
             }
         }
@@ -377,7 +406,7 @@ pub struct AgentStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
     /// Features that the agent supports: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`,
-    /// `NamespaceUser`, `Nfs`, `BlockVolumes`, `AppArmor`, `Pilots`, `SentFiles`. A task is placed only
+    /// `NamespaceUser`, `Nfs`, `BlockVolumes`, `AppArmor`, `Pilots`, `SentFiles`, `Rlimits`. A task is placed only
     /// on agents that have all the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,

@@ -113,6 +113,9 @@ pub struct RunTerms {
     /// See [`Process::peers`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
+    /// See [`Process::has_other_agent`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_agent: bool,
 }
 
 impl RunTerms {
@@ -135,6 +138,7 @@ impl RunTerms {
         process.backfill_until.clone_from(&self.backfill_until);
         process.price_millionths = self.price_millionths;
         process.peers.clone_from(&self.peers);
+        process.has_other_agent = self.has_other_agent;
     }
 }
 

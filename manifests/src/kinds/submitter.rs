@@ -1,7 +1,6 @@
 //! Namespaces of colleagues, whose commands run as the accounts of their submitters.
 
 use super::{Task, TaskSpec, TaskStatus};
-use crate::lifecycle::TaskState;
 
 /// The annotation that makes a Namespace one of colleagues.
 pub const RUN_AS_ANNOTATION: &str = "stoa.dev/run-as";
@@ -85,10 +84,10 @@ impl TaskSpec {
 }
 
 impl TaskStatus {
-    /// Returns the account of the run, if the run has failed because its host lacks that account.
+    /// Returns the account of the run, if the run could not start because its host lacks that account.
     #[must_use]
     pub fn missing_account(&self) -> Option<&str> {
-        if self.state != TaskState::Failed || self.reason.as_deref() != Some(ACCOUNT_MISSING) {
+        if !self.state.is_terminal() || self.reason.as_deref() != Some(ACCOUNT_MISSING) {
             return None;
         }
         self.process.as_ref()?.account.as_deref()

@@ -75,13 +75,17 @@ pub(super) fn was_lost_with_agent(status: &TaskStatus) -> bool {
     status.state == TaskState::Lost && status.reason.as_deref() == Some(AGENT_LOST)
 }
 
-/// Returns the attempt from which `retry` counts after a replaced, evicted or requeued run, or `None` after
-/// any other run. Such a run is not a task failure, so it is not counted.
+/// Returns the attempt from which `retry` counts after a replaced, evicted, requeued or dropped run, or
+/// `None` after any other run. Such a run is not a task failure, so it is not counted.
 #[must_use]
 pub fn retry_count_start(status: &TaskStatus) -> Option<u32> {
     let process = status.process.as_ref()?;
-    (was_lost_with_agent(status) || ended_by_eviction(status) || was_requeued(status))
-        .then(|| process.since.saturating_add(1))
+    let was_dropped = status.state == TaskState::Dropped;
+    (was_dropped
+        || was_lost_with_agent(status)
+        || ended_by_eviction(status)
+        || was_requeued(status))
+    .then(|| process.since.saturating_add(1))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use super::end::was_requeued;
 use super::evicted::{ended_by_eviction, restarts_after_eviction};
 use super::lost::was_lost_with_agent;
-use super::{AGENT_REBOOTED, AGENT_STOPPED, SPEC_CHANGED, TaskState, is_outdated};
+use super::{AGENT_REBOOTED, AGENT_STOPPED, SPEC_CHANGED, TaskState, dropped, is_outdated};
 use crate::duration::Span;
 use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
 
@@ -48,6 +48,10 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
         let again = never_ran || spec.restarts_when_interrupted();
         return again.then(|| ended_ms(status, now_ms));
     }
+    // A run that never started cannot run twice, and uses no attempt.
+    if status.state == TaskState::Dropped {
+        return Some(ended_ms(status, now_ms).saturating_add(dropped::delay_ms(status)));
+    }
     if !wants_retry(spec.restart_policy, status.state) {
         return None;
     }
@@ -79,7 +83,11 @@ pub fn overlong_backoff(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Op
     let earlier = status
         .attempt
         .checked_sub(first_attempt(status).saturating_add(1));
+    let was_dropped = dropped::latest_drops(status).next().is_some();
     let due_ms = match earlier {
+        _ if was_dropped && !is_outdated(spec, status) => {
+            now_ms.saturating_add(dropped::DELAY_MAX_MS)
+        }
         Some(earlier) if !is_outdated(spec, status) => {
             now_ms.saturating_add(backoff_ms(spec, earlier))
         }
@@ -133,8 +141,8 @@ fn backoff_ms(spec: &TaskSpec, earlier: u32) -> u64 {
     base_ms.saturating_mul(factor).min(cap_ms)
 }
 
-/// Applies the restart policy. A task that never started is always retried, because it cannot run
-/// twice. One that may have run counts as failed. Killed and invalid tasks are not retried.
+/// Applies the restart policy. A task that may have run counts as failed. Killed and invalid tasks are
+/// not retried.
 fn wants_retry(policy: RestartPolicy, state: TaskState) -> bool {
     match state {
         TaskState::Dropped => true,

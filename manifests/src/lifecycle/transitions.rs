@@ -113,9 +113,9 @@ fn from_non_terminal(state: TaskState, event: &TaskEvent) -> Option<TaskState> {
         // Staging, Starting → Failed; Killing → Killed
         E::LaunchFailed if state == S::Killing => Some(S::Killed),
         E::LaunchFailed => (placed && state != S::Running).then_some(S::Failed),
-        // Staging → Dropped; Killing → Killed
+        // Staging, Starting → Dropped; Killing → Killed
         E::Refused if state == S::Killing => Some(S::Killed),
-        E::Refused => (state == S::Staging || is_out_of_contact).then_some(S::Dropped),
+        E::Refused => (placed && state != S::Running).then_some(S::Dropped),
         // Staging → Dropped, because an agent records a task before starting it; later states →
         // Lost
         E::Forgotten if state == S::Staging => Some(S::Dropped),

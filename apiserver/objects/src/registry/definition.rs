@@ -162,6 +162,10 @@ fn columns(spec: &CrdSpec, declared: &[CrdColumn]) -> Vec<Column> {
         _ => Vec::new(),
     };
     let declared = declared.iter().map(|one| match (kind, &*one.name) {
+        ((GROUP, "Agent"), "Phase") => Column {
+            source: ColumnSource::AgentPhase,
+            ..column(one)
+        },
         ((GROUP, "Volume"), "Phase") => super::builtin::volume_phase_column(),
         _ => column(one),
     });

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
     NodeSystemInfo, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::agent::UNREACHABLE_TAINT;
+use manifests::kinds::agent::{UNREACHABLE_TAINT, starts_failing};
 use manifests::kinds::{Agent, AgentPhase, AgentStatus};
 use manifests::names;
 use manifests::resources::ResourceList;
@@ -326,6 +326,9 @@ fn conditions(status: &AgentStatus) -> Vec<NodeCondition> {
     let (ready, reason, message) = match status.phase {
         AgentPhase::Ready if is_shutting_down => {
             ("False", "KubeletNotReady", "node is shutting down")
+        }
+        AgentPhase::Ready if starts_failing(&status.conditions).is_some() => {
+            ("False", "KubeletNotReady", "the agent cannot start runs")
         }
         AgentPhase::Ready => ("True", "KubeletReady", "the agent sends heartbeats"),
         AgentPhase::Registering => (

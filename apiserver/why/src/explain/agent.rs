@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
 use manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
 use manifests::resources::{CPUS, Milli, REVOCABLE_CPUS, Resources};
 
@@ -104,6 +104,12 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
         ));
     }
 
+    if starts_failing(&status.conditions).is_some() {
+        findings.push(finding!(
+            AgentUnschedulable,
+            "accepts no new tasks: it cannot start runs, and tries again every few seconds"
+        ));
+    }
     let mut conditions = status.conditions.iter();
     if conditions.any(|condition| condition.kind == DISK_PRESSURE && condition.status == "True") {
         findings.push(finding!(

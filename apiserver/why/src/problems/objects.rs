@@ -7,7 +7,9 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use manifests::codec;
 use manifests::condition::Condition;
-use manifests::kinds::agent::AUTHENTICATION_FAILED;
+use manifests::kinds::agent::{
+    AUTHENTICATION_FAILED, SOME_STARTS_FAILING, STARTS_FAILING, is_about_limits,
+};
 use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::kinds::{API_VERSION, Agent, AgentPhase, Framework, Reservation};
 use manifests::restore::ClaimRecord;
@@ -64,9 +66,11 @@ impl ProblemGroups {
             let is_shared = health.reason == "Terminating"
                 || object.is_custom()
                 || matches!(object.type_().1, "Agent" | "Volume");
-            // Agents are refused for different causes, and each needs its own remedy.
+            // Agents are refused, or fail to start runs, for different causes, and each needs its own remedy.
             let cause = if let Some(refusal) = refusal(&object, self.now) {
                 refusal.reason.unwrap_or_default()
+            } else if [STARTS_FAILING, SOME_STARTS_FAILING].contains(&&*health.reason) {
+                subject.to_string()
             } else if is_shared {
                 kind.plural.clone()
             } else {
@@ -161,8 +165,33 @@ fn explained_problems(
         Some(problem) => vec![problem],
         None => reported
             .chain(nested_problems(object, json, subject, now))
+            .chain(missing_controllers(object, json, subject))
             .collect(),
     }
+}
+
+/// A host without cgroup controllers runs its tasks without limits, so one of them can harm the others.
+fn missing_controllers(
+    object: &ObjectOutline,
+    json: &str,
+    subject: &ObjectName,
+) -> Option<ExplainedHealth> {
+    if object.type_() != (API_VERSION, "Agent") {
+        return None;
+    }
+    let mut notes = codec::from_str::<Agent>(json).ok()?.status?.not_enforced;
+    // An ordinary user's agent may not use the controllers that its host has, and says so when it starts.
+    notes.retain(|note| is_about_limits(note) && !note.contains("Permission denied"));
+    if notes.is_empty() {
+        return None;
+    }
+    let line = finding!(
+        NotEnforced,
+        "{subject} cannot use the cgroup controllers: {notes}; run `stoa doctor` on its host",
+        subject,
+        notes = notes.join("; ")
+    );
+    Some((Health::problem("LimitsNotEnforced"), vec![line]))
 }
 
 /// Its target needs more replicas than it may have, unless that number is fixed on purpose.

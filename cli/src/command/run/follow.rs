@@ -136,9 +136,8 @@ impl<'a> TaskFollower<'a> {
         let Some(status) = &task.status else { return };
         let reason = match status.state {
             TaskState::Pending => status.waiting.as_ref().map(|waiting| &waiting.summary),
-            TaskState::Starting => status.message.as_ref(),
-            TaskState::Staging
-            | TaskState::Running
+            TaskState::Staging | TaskState::Starting => status.message.as_ref(),
+            TaskState::Running
             | TaskState::Killing
             | TaskState::Finished
             | TaskState::Failed

@@ -73,9 +73,11 @@ impl AllocationRound<'_> {
     pub(super) fn record_terms(&mut self, context: &BindContext<'_>) {
         let backfill_until = self.backfill_until(context);
         let peers = self.hosts_by_rank(context.unit);
+        let has_other_agent = self.has_other_agent(context);
         for task in &context.unit.tasks {
             let mut terms = self.cache.run_terms(context.pool, task, backfill_until);
             terms.peers.clone_from(&peers);
+            terms.has_other_agent = has_other_agent;
             self.allocator.pending_bindings.set_terms(&task.key, terms);
         }
     }

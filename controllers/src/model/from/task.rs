@@ -20,7 +20,7 @@ use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
 use crate::model::{
     Cacheable, CachedChoice, CachedPodSettings, CachedRequeue, CachedRunTerms, CachedTask,
     Dependant, MesosAckState, ObjectKey, ObjectName, PlacementRules, RequeueCause, ShapeInterner,
-    TaskShape, WaitingLaunch,
+    StartOutcome, TaskShape, WaitingLaunch,
 };
 use crate::time::UnixMillis;
 
@@ -126,7 +126,43 @@ fn requeue(status: &kinds::TaskStatus) -> Option<Box<CachedRequeue>> {
     Some(Box::new(CachedRequeue {
         ended_as: run.state,
         at: UnixMillis::from(run.requeued_at.as_ref()?),
+        avoids_agents: !lifecycle::avoided_agents(status).is_empty(),
     }))
+}
+
+/// Keeps a pending task off the agents on which it could not start. As a part of its shape, this also
+/// holds in preemptions and holds, and blocks no task that may go there.
+fn avoid_agents(shape: &mut TaskShape, status: &kinds::TaskStatus) {
+    let values = lifecycle::avoided_agents(status);
+    if !values.is_empty() {
+        shape.constraints.push(kinds::Constraint {
+            attribute: "agent".to_owned(),
+            operator: kinds::ConstraintOperator::NotIn,
+            values,
+        });
+    }
+}
+
+fn start_outcome(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<StartOutcome> {
+    let state = status.state;
+    if state.is_terminal() && lifecycle::is_start_failure(status.reason.as_deref()) {
+        let process = status.process.as_ref();
+        let pilot_moves = spec.pilot.is_some() && process.is_some_and(|run| run.has_other_agent);
+        return Some(if state == lifecycle::TaskState::Dropped || pilot_moves {
+            StartOutcome::Refused
+        } else {
+            StartOutcome::Failed
+        });
+    }
+    let has_started = match &spec.pilot {
+        // A pilot runs before it has tried an index.
+        Some(pilot) => pilot.recorded_rows > 0,
+        None => {
+            state == lifecycle::TaskState::Running
+                || status.exit_code.is_some() && state.is_terminal()
+        }
+    };
+    has_started.then_some(StartOutcome::Started)
 }
 
 fn choice(status: &kinds::TaskStatus) -> Option<Arc<CachedChoice>> {
@@ -345,6 +381,7 @@ impl CommonTaskParts {
         hide_pod_owner(&mut task.metadata, spec);
         let group = join_group(&key, &mut task.metadata, spec);
         let mut shape = shape(&key, spec, resources);
+        avoid_agents(&mut shape, status);
         keep_accepted(&mut shape, &key, task);
         if task.spec.pod.is_none() && task.spec.mesos.is_none() {
             shape.user = task.user().map(Into::into);
@@ -441,6 +478,7 @@ impl CachedTask {
             explanation_hash: status.waiting.as_ref().map(Explanation::fingerprint),
             request_error: common.request_error,
             status_text: status.message.as_ref().or(status.reason.as_ref()).cloned(),
+            start: start_outcome(spec, status),
             exit_code: status.exit_code,
             host_account: spec.host_account().map(Into::into),
             missing_account: status.missing_account().map(Into::into),

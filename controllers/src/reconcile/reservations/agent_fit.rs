@@ -77,6 +77,9 @@ pub(super) fn check_usable(agent: &CachedAgent) -> Result<(), ReservationObstacl
     if agent.has_disk_pressure() {
         return Err(ReservationObstacle::DiskPressure);
     }
+    if agent.cannot_start_runs() {
+        return Err(ReservationObstacle::NotReady);
+    }
     if agent.is_borrowed() {
         return Err(ReservationObstacle::Borrowed);
     }

@@ -1,10 +1,10 @@
 //! Retries: requeues a task whose run has ended, if another attempt follows.
 
 use manifests::bundle::TransactionOperation;
-use manifests::lifecycle::{self, SPEC_CHANGED, TaskState};
+use manifests::lifecycle::{self, AWAITS_OTHER_AGENT, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
-use crate::model::{AGENT_FINALIZER, CachedTask};
+use crate::model::{AGENT_FINALIZER, CachedTask, StartOutcome};
 use crate::time::UnixMillis;
 use crate::txn;
 
@@ -41,6 +41,8 @@ pub(super) fn retry(task: &CachedTask, now: UnixMillis) -> Option<Vec<Transactio
         (SPEC_CHANGED, "restarting with the changed spec")
     } else if let Some(eviction) = evicted {
         (eviction.reason.as_str(), "restarting")
+    } else if task.start == Some(StartOutcome::Refused) {
+        (AWAITS_OTHER_AGENT, "waiting for another agent")
     } else {
         ("Retry", "restarting")
     };

@@ -2,7 +2,7 @@
 //! failure of the array.
 
 use jiff::Timestamp;
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::{HOST_FAILED, TaskState};
 use manifests::workload::PilotStartFailures;
 
 use super::pilot::PilotDraft;
@@ -51,7 +51,7 @@ pub(super) fn add(
         || is_interruption(status.state, reason)
         || matches!(
             reason,
-            Some("DiskFull" | "Evicted" | "SupervisorLost" | "MachineOutOfMemory")
+            Some(HOST_FAILED | "DiskFull" | "Evicted" | "SupervisorLost" | "MachineOutOfMemory")
         );
     let agent = pilot.cached.source.agent.as_ref();
     // A host's refusal must not hide the error for which the array will fail.

@@ -17,8 +17,18 @@ pub(crate) enum FailureAction {
     FailJob(String),
 }
 
-/// Whether the Pod was disrupted, and its pool or an ancestor has `ignoreDisruptions`.
+/// Whether the Pod never started, and its host may be the cause.
+fn was_dropped(pod: &CachedPod) -> bool {
+    let disruption = pods::condition(pod, "DisruptionTarget");
+    let reason = disruption.and_then(|condition| condition.reason.as_deref());
+    reason == Some(manifests::lifecycle::POD_DROPPED)
+}
+
+/// Whether the Pod was dropped, or was disrupted and its pool or an ancestor has `ignoreDisruptions`.
 pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &CachedPod) -> bool {
+    if was_dropped(pod) {
+        return true;
+    }
     let disruption = pods::condition(pod, "DisruptionTarget");
     if disruption.is_none_or(|condition| condition.status != "True") {
         return false;
@@ -30,8 +40,11 @@ pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &CachedPod) -> b
     })
 }
 
-/// Returns the action of the first rule that matches.
+/// Returns the action of the first rule that matches. No rule counts a Pod that its host has dropped.
 pub(super) fn matching_action(spec: &JobSpec, pod: &CachedPod) -> Option<FailureAction> {
+    if was_dropped(pod) {
+        return Some(FailureAction::Ignore);
+    }
     first_action(spec, |rule| {
         match_exit_code(rule, pod).or_else(|| match_condition(rule, pod))
     })

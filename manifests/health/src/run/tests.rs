@@ -92,6 +92,7 @@ fn a_task_without_containers_has_the_health_of_its_state() {
         state: Running, healthy: false | Failing:Unhealthy
         state: Killed, healthy: false | Failing:Unhealthy
         state: Killed | Stopped
+        state: Killed, reason: AgentRebooted | Failing:AgentRebooted
         state: Running, attempt: 3, process: {since: 0}, startedAt: @900 | Degraded:Restarted
         state: Running, attempt: 1, process: {since: 0}, startedAt: @900 | Healthy
         state: Running, attempt: 3, process: {since: 3}, startedAt: @999 | Healthy

@@ -331,6 +331,10 @@ pub struct Process {
     /// For a Pod with a rank: the hosts of its gang's Pods, by rank.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
+    /// True if another agent suits the task, and has not been tried. A run that cannot start is then
+    /// `Dropped` instead of `Failed`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_agent: bool,
     /// The first attempt with this digest. `retry.maxAttempts` and the backoff count from it.
     #[serde(default)]
     pub since: u32,

@@ -422,6 +422,10 @@ impl ConditionWriter {
                 manifests::lifecycle::REQUEUED,
                 message,
             );
+        } else if run.state == TaskState::Dropped {
+            let reason = manifests::lifecycle::POD_DROPPED;
+            let message = "the Pod could not start on its node";
+            self.announce(status, "DisruptionTarget", reason, message);
         } else if run.state == TaskState::GoneByOperator && !is_true(status, "DisruptionTarget") {
             let message = "PodGC: node no longer exists";
             self.announce(status, "DisruptionTarget", "DeletionByPodGC", message);
