@@ -18,7 +18,7 @@ pub(crate) mod device_records;
 
 pub(crate) mod gpu;
 
-mod gpu_memory;
+mod nvidia_smi;
 
 pub(crate) mod device_plugins;
 
@@ -47,6 +47,8 @@ pub(crate) mod mesos_api;
 pub(crate) mod migrations;
 
 pub(crate) mod shutdown;
+
+pub(crate) mod start_wait;
 
 pub(crate) mod standby;
 

@@ -33,6 +33,7 @@ mod pressure;
 
 mod idle_cpus;
 mod probe;
+mod start_remedy;
 mod takeover;
 mod volume;
 
@@ -47,6 +48,7 @@ pub use edge::sync::identity::joined_name;
 pub use finding::{FindingLevel, HostFinding};
 pub use image::credential_provider::CredentialProvider;
 pub use image::sources::{RegistryMirror, RegistryOptions};
+pub use manifests::kinds::agent::is_about_limits;
 pub use network::edge::NetworkManager;
 pub use network::edge::host::prepare_bridge_namespace;
 pub use network::edge::service_table::can_program_nftables;
@@ -59,7 +61,6 @@ pub use runtime::edge::kernel::signals::unblock_signals;
 pub use runtime::edge::kernel::subordinate_ids::SubordinateIds;
 pub use runtime::edge::kernel::{procs, rootless};
 pub use runtime::edge::process::cgroup::delegation::LEAF as CGROUP_LEAF;
-pub use runtime::edge::process::cgroup::is_about_limits;
 pub use runtime::edge::process::stop_all;
 pub use runtime::edge::process::supervise::supervise;
 pub use runtime::script;

@@ -143,6 +143,12 @@ impl NetworkManager {
         created.map_err(|panic| format!("the agent cannot create the task's network: {panic}"))?
     }
 
+    /// Whether the agent has the condition `NetworkUnavailable`.
+    #[must_use]
+    pub fn is_unavailable(&self) -> bool {
+        self.inner.bridges.cluster.is_unavailable()
+    }
+
     /// Writes the `/etc` files of a run on the host network, and returns them by their path in the
     /// run. Returns none if the run uses the host's files. [`Self::release`] removes them.
     pub async fn write_host_network_files(
@@ -395,6 +401,8 @@ fn setup_error(what: &str, error: &io::Error) -> String {
         ". The agent must run as root for this; tasks with the network Host do not need it"
     } else if error.kind() == ErrorKind::Unsupported {
         ". The host's kernel does not support this; tasks with the network Host do not need it"
+    } else if error.kind() == ErrorKind::StorageFull {
+        ". If the disk has space, the host has reached user.max_net_namespaces or fs.mount-max"
     } else {
         ""
     };

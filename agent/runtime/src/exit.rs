@@ -3,9 +3,10 @@
 use std::num::NonZeroU64;
 
 use manifests::kinds::TaskSpec;
-use manifests::lifecycle::{OOM_KILLED, TaskState};
+use manifests::lifecycle::{OOM_KILLED, TaskState, is_start_failure};
 use serde::{Deserialize, Serialize};
 
+use super::disk_space::format_bytes;
 use super::limits::OomScope;
 use super::start_blocker::StartBlocker;
 use super::stop::StopReason;
@@ -42,17 +43,22 @@ pub struct RunExit {
     /// How much of the output the logs could not take.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_output_bytes: Option<NonZeroU64>,
-    /// Set if the run's namespace or agent reached its limit on process ids.
+    /// Set if the run, its namespace or its agent reached a limit on process ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_refusal: Option<ForkRefusal>,
+    /// How much was in a tmpfs or in shared memory, if that has contributed to an OOM kill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_memory_bytes: Option<u64>,
 }
 
-/// Whether a run was refused a process at a limit that it shares with other runs.
+/// Whether a run was refused a process, and at which limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ForkRefusal {
-    /// It was.
+    /// It was, at a limit that it shares with other runs.
     Certain,
+    /// It was, at its own limit of this many.
+    OwnLimit(u64),
     /// The kernel does not say which run, or which limit.
     Possible,
 }
@@ -148,6 +154,36 @@ pub struct TerminalStatus {
 }
 
 impl TerminalStatus {
+    fn add_fork_refusal(&mut self, refusal: ForkRefusal) {
+        let has_failed = matches!(self.reason, Some(COMMAND_FAILED | COMMAND_SIGNALED));
+        let is_cause = match refusal {
+            ForkRefusal::Certain => {
+                self.add_note(
+                    "it was refused a process or thread, because its namespace or its agent had reached the limit on process ids",
+                );
+                // A script may go on without the process, and exit with 0 although it has not done its work.
+                has_failed || self.state == TaskState::Finished
+            }
+            ForkRefusal::OwnLimit(limit) => {
+                self.add_note(&format!(
+                    "it was refused a process or thread at its pids limit of {limit}; start fewer, or raise limits.pids"
+                ));
+                // That happens on every agent, so the program's author decides whether it is a failure.
+                has_failed
+            }
+            ForkRefusal::Possible => {
+                self.add_note(
+                    "a limit on process ids was reached while it ran, so it may have been refused a process or thread",
+                );
+                false
+            }
+        };
+        if is_cause {
+            self.state = TaskState::Failed;
+            self.reason = Some("ProcessLimit");
+        }
+    }
+
     fn add_note(&mut self, note: &str) {
         self.message = Some(match self.message.take() {
             Some(message) => format!("{message}; {note}"),
@@ -178,6 +214,10 @@ impl ToleratedInterruptions {
     }
 }
 
+const COMMAND_FAILED: &str = "CommandFailed";
+const COMMAND_SIGNALED: &str = "CommandSignaled";
+const MEMORY_LIMIT: &str = "MemoryLimit";
+
 /// Added to a signal's number in an exit code, as shells do.
 const SIGNAL_BASE: i32 = 128;
 
@@ -200,6 +240,7 @@ impl RunExit {
             cpu_us: None,
             lost_output_bytes: None,
             fork_refusal: None,
+            shared_memory_bytes: None,
         }
     }
 
@@ -224,21 +265,16 @@ impl RunExit {
         tolerated: ToleratedInterruptions,
     ) -> TerminalStatus {
         let mut status = self.command_status(killed, tolerated);
-        match self.fork_refusal {
-            Some(ForkRefusal::Certain) => {
-                // A script may go on without the process, and exit with 0 although it has not done its work.
-                if status.state == TaskState::Finished {
-                    status.state = TaskState::Failed;
-                    status.reason = Some("ProcessLimit");
-                }
-                status.add_note(
-                    "it was refused a process or thread, because its namespace or its agent had reached the limit on process ids",
-                );
-            }
-            Some(ForkRefusal::Possible) => status.add_note(
-                "a limit on process ids was reached while it ran, so it may have been refused a process or thread",
-            ),
-            None => {}
+        if let Some(refusal) = self.fork_refusal {
+            status.add_fork_refusal(refusal);
+        }
+        if let Some(bytes) = self.shared_memory_bytes
+            && status.reason == Some(MEMORY_LIMIT)
+        {
+            status.add_note(&format!(
+                "{} of its memory were shared memory, or files in a tmpfs such as /dev/shm; write large files to the sandbox, or request more memory",
+                format_bytes(bytes)
+            ));
         }
         if let Some(bytes) = self.lost_output_bytes {
             status.add_note(&format!(
@@ -327,6 +363,35 @@ impl RunExit {
 }
 
 impl ExitCause {
+    /// Returns the cause for a run that any working host would have tried to start.
+    #[must_use]
+    pub const fn host_fault(message: String) -> Self {
+        Self::NotProvisioned {
+            obstacle: StartBlocker::Host,
+            message,
+        }
+    }
+
+    /// Whether this is a [`Self::host_fault`].
+    #[must_use]
+    pub const fn is_host_fault(&self) -> bool {
+        matches!(
+            self,
+            Self::NotProvisioned {
+                obstacle: StartBlocker::Host,
+                ..
+            }
+        )
+    }
+
+    /// Returns the message of a failed start, if the task or its host may be the cause.
+    #[must_use]
+    pub fn start_failure(&self) -> Option<String> {
+        let status = self.terminal_status(false, ToleratedInterruptions::default());
+        let is_start = matches!(self, Self::DiskFull { .. }) || is_start_failure(status.reason);
+        status.message.filter(|_| is_start)
+    }
+
     fn terminal_status(
         &self,
         host_out_of_memory: bool,
@@ -389,7 +454,7 @@ fn command_failure(
     match oom_scope {
         None => failed(default_reason, &format!("the command {how}")),
         Some(OomScope::Limit) => failed(
-            "MemoryLimit",
+            MEMORY_LIMIT,
             &format!("used more memory than its limit; the command {how}"),
         ),
         Some(OomScope::Host) => failed(
@@ -439,7 +504,7 @@ fn exited(code: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
     let how = format!("exited with code {code}");
     TerminalStatus {
         exit_code: Some(code),
-        ..command_failure(&how, oom_scope, "CommandFailed")
+        ..command_failure(&how, oom_scope, COMMAND_FAILED)
     }
 }
 
@@ -454,6 +519,6 @@ fn signaled(signal: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
     TerminalStatus {
         exit_code: Some(SIGNAL_BASE + signal),
         signal: Some(signal),
-        ..command_failure(&how, oom_scope, "CommandSignaled")
+        ..command_failure(&how, oom_scope, COMMAND_SIGNALED)
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use manifests::duration::Span;
+use manifests::kinds::namespace_uid::NamespaceIdentity;
 use manifests::kinds::{Attach, PilotSpec, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use manifests::restore::PodOrigin;
@@ -112,6 +113,9 @@ pub struct RunSpec {
     /// Set for a Pod that belonged to a workload when the checkpoint was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PodOrigin>,
+    /// Whether the servers try another agent if the run cannot start here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_agent: bool,
     /// The latest `spec.pilot` that the agent has seen. It is not checkpointed: the supervisor gets it
     /// in the directives.
     #[serde(skip)]
@@ -127,6 +131,9 @@ pub struct NamespaceUser {
     /// The task's `namespaceUid`. It becomes `id` once the agent has checked it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assigned: Option<u32>,
+    /// The task's `namespaceIdentity`. A task that 0.5.0 has stored has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Box<NamespaceIdentity>>,
     /// The name of the account that replaces this user. `id` then stays unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,
@@ -138,6 +145,20 @@ pub struct NamespaceUser {
     pub hidden: PathBuf,
     /// The directory with copies of [`Self::ACCOUNT_FILES`] that list this user.
     pub accounts: PathBuf,
+    /// If set, the run also has its own `/dev/shm` and IPC namespace. A Pod that 0.5.0 has started
+    /// keeps the host's, which have its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private_dirs: Option<Box<PrivateDirs>>,
+}
+
+/// The directories that a run has in place of those in which every user of the host may create files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PrivateDirs {
+    /// Each replaced directory of the host, and the run's own on the agent's disk.
+    pub replaced: Vec<(PathBuf, PathBuf)>,
+    /// The entries of those directories that belong to the uid which an administrator has assigned.
+    pub owned: Vec<PathBuf>,
 }
 
 impl NamespaceUser {
@@ -289,6 +310,7 @@ impl RunSpec {
         spec.requests = Some(RunRequests::new(task, &request, &limits));
         spec.namespace_user = task.spec.runs_as_namespace_user().then(|| NamespaceUser {
             assigned: task.spec.namespace_uid,
+            identity: task.spec.namespace_identity.clone(),
             submitter: task.spec.host_account().map(str::to_owned),
             ..NamespaceUser::default()
         });
@@ -296,6 +318,8 @@ impl RunSpec {
         spec.parent = ParentRun::from_task(task);
         spec.mesos = MesosRun::from_task(task);
         spec.attach = task.spec.attach;
+        let process = task.status.as_ref().and_then(|now| now.process.as_ref());
+        spec.has_other_agent = process.is_some_and(|process| process.has_other_agent);
         spec.pilot.clone_from(&task.spec.pilot);
         spec.sandbox = sandbox.to_path_buf();
         spec.env = environment(task, id, agent, sandbox);
@@ -343,6 +367,12 @@ impl RunSpec {
     #[must_use]
     pub fn pod(&self) -> Option<&PodSettings> {
         self.container_spec.as_ref()?.pod.as_deref()
+    }
+
+    /// Returns the name of the host's account as which the run executes, if it does.
+    #[must_use]
+    pub fn submitter(&self) -> Option<&str> {
+        self.namespace_user.as_ref()?.submitter.as_deref()
     }
 
     /// Whether the task is a pilot of an array.

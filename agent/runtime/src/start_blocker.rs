@@ -1,6 +1,7 @@
 //! The reasons why a run cannot start, as Kubernetes names them.
 
 use manifests::kinds::submitter::ACCOUNT_MISSING;
+use manifests::lifecycle::HOST_FAILED;
 use serde::{Deserialize, Serialize};
 
 /// Why a run cannot start, temporarily or permanently.
@@ -25,6 +26,8 @@ pub enum StartBlocker {
     Sysctl,
     /// The host has no account for the task's submitter.
     Account,
+    /// The agent has found its host at fault, whatever the task is.
+    Host,
 }
 
 /// The error behind [`StartBlocker::Account`].
@@ -50,6 +53,7 @@ impl StartBlocker {
             Self::HostSetup => "CreateContainerError",
             Self::Sysctl => "SysctlForbidden",
             Self::Account => ACCOUNT_MISSING,
+            Self::Host => HOST_FAILED,
         }
     }
 }

@@ -26,6 +26,7 @@ use image::edge::fetch::Fetcher;
 use image::edge::fetch::download::DownloadTimeouts;
 use image::image_store::ImageGcPressure;
 use image::sources::RegistryOptions;
+use manifests::kinds::agent::STARTS_FAILING;
 use manifests::resources::Resources;
 use runtime::container_spec::RunContainers;
 use runtime::disk_space::{DiskThreshold, shortage};
@@ -51,6 +52,7 @@ use crate::edge::http::probe_counts::ProbeCounts;
 use crate::task::Event;
 use network::NetworkOptions;
 use network::edge::NetworkManager;
+use network::edge::problem::ProblemCondition;
 
 /// Interval between disk pressure checks for image garbage collection.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -81,6 +83,8 @@ pub(crate) struct RunPreparer {
     pub(crate) probe_counts: Arc<ProbeCounts>,
     pub(crate) gpus: Arc<GpuAllocator>,
     pub(crate) device_plugins: Arc<DevicePlugins>,
+    /// The result of the agent's test of a start.
+    pub(crate) starts_failing: ProblemCondition,
     address: AddressTracker,
     min_free: DiskThreshold,
     events: mpsc::Sender<Event>,
@@ -182,6 +186,7 @@ impl RunPreparer {
             device_plugins: Arc::new(device_plugins),
             services: config.services,
             probe_counts: Arc::default(),
+            starts_failing: ProblemCondition::new(STARTS_FAILING),
             address: config.address,
             min_free: config.min_free,
             data_dir,
@@ -238,12 +243,13 @@ impl RunPreparer {
 
     /// Releases the host resources of a finished run. Idempotent.
     pub(crate) async fn release(&self, id: &RunId) {
-        // A plain command has no resources besides its files.
+        // A plain command has no resources besides its files, and a tenant's its own `/tmp`.
         let containers = match self.data_dir.run(id).spec() {
             Ok(
                 None
                 | Some(RunSpec {
                     container_spec: None,
+                    namespace_user: None,
                     ..
                 }),
             ) => return,
@@ -298,6 +304,7 @@ impl RunPreparer {
         );
         tokio::join!(
             tasks.join_all(),
+            Box::pin(self.starts_failing.report(&client, &agent)),
             Box::pin(self.gpus.condition.report(&client, &agent)),
             Box::pin(self.gpus.failing.report(&client, &agent))
         );

@@ -1,6 +1,7 @@
 //! The agent's top level: recovers runs, connects to the servers, and runs the main loop until
 //! shutdown.
 
+mod accounts;
 mod effects;
 mod enrol;
 mod error;
@@ -222,6 +223,7 @@ impl Service {
             not_enforced.extend(volume::not_enforced());
             not_enforced.extend(host::features().missing());
             components.spawn(preparer.clone().run_maintenance().map(Ok));
+            components.spawn(runner.clone().check_starts_periodically().map(Ok));
             components.spawn(self.connect(
                 (not_enforced, pressure),
                 events,
@@ -254,6 +256,7 @@ impl Service {
         let found = spawn_blocking(move || {
             let mut found = recover::recover_runs(&data_dir)?;
             recover::relocate_pods(&data_dir, &cgroups, &mut found);
+            recover::restore_cgroups(&cgroups, &found);
             recover::remove_leftovers(&data_dir, &cgroups).map(|()| found)
         });
         let found = found

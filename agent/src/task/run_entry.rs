@@ -403,6 +403,8 @@ impl RunEntry {
             state: stored.status.state,
             stop: stored.stop,
             tolerated: stored.tolerated,
+            // The controller of an array moves its pilots itself.
+            may_move: self.spec.has_other_agent && !self.spec.is_pilot(),
             pod_policy: self.spec.pod().map(|pod| pod.restart_policy),
         };
         let Some(observed) = ObservedStatus::from_run(&self.run, &self.notes, stored_state, now_ms)

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::{self, Condition};
 use manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
-use manifests::lifecycle::{self, TaskState};
+use manifests::lifecycle::{self, TaskEvent, TaskState};
 use runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use runtime::pilot::JournalUpdate;
 use runtime::stop::KillStage;
@@ -137,6 +137,8 @@ pub(super) struct StoredTaskState {
     /// The Pod's restart policy, if the task runs a Pod.
     pub(super) pod_policy: Option<RestartPolicy>,
     pub(super) tolerated: ToleratedInterruptions,
+    /// Whether a run that cannot start is dropped, so that the task goes to another agent.
+    pub(super) may_move: bool,
 }
 
 /// Everything that the agent reports about a run.
@@ -349,6 +351,12 @@ fn summarize(
                 (TaskState::Starting, reason, None)
             }
         }
+        // Without a checkpoint, the next agent process could not continue a task that is Starting.
+        RunState::Accepted { .. }
+            if notes.message.is_some() && stored.state == TaskState::Staging =>
+        {
+            (TaskState::Staging, None, None)
+        }
         // The next agent process starts this Pod again.
         RunState::Killing { kill, .. } if is_resumable && kill.stop == StopReason::AgentStopped => {
             (
@@ -434,7 +442,7 @@ fn final_status(
         let message = Some(fault.clone());
         return TerminalStatus { message, ..status };
     }
-    if end.is_refusal() && killed.is_none() && stored.state == TaskState::Staging {
+    if killed.is_none() && is_dropped(end, stored) {
         let state = TaskState::Dropped;
         return TerminalStatus { state, ..status };
     }
@@ -445,6 +453,17 @@ fn final_status(
         return TerminalStatus { state, ..status };
     }
     status
+}
+
+/// Whether the run has not started, and another run takes its place without using an attempt.
+fn is_dropped(end: &RunExit, stored: StoredTaskState) -> bool {
+    if end.is_refusal() && stored.state == TaskState::Staging {
+        return true;
+    }
+    let has_not_started = end.started_us.is_none()
+        && lifecycle::next_state(stored.state, &TaskEvent::Refused) == Ok(TaskState::Dropped);
+    let may_start_elsewhere = stored.may_move && end.cause.start_failure().is_some();
+    has_not_started && (end.cause.is_host_fault() || may_start_elsewhere)
 }
 
 /// The `status.reason` of a pilot that may have started indexes for which it has no row.

@@ -64,7 +64,7 @@ pub enum Event {
     /// A run's checkpoint has been written. The strings describe the limits that this host does not
     /// enforce.
     Prepared(RunId, Vec<String>),
-    /// The disk has no space to replace the checkpoint that a Pod has lost in a power cut.
+    /// The host cannot write the checkpoint of a Pod that waits for it instead of failing.
     CheckpointDeferred {
         /// The Pod's run.
         id: RunId,
@@ -115,7 +115,7 @@ pub enum Effect {
     /// the command has already exited.
     Terminate(RunId, Kill),
     /// Kill every process of the run. If the run has no processes, kill its supervisor.
-    Destroy(RunId),
+    Destroy(RunId, StopReason),
     /// Record on disk that the servers have the terminal status.
     MarkReported(RunId),
     /// Remove the run's files.
@@ -364,7 +364,7 @@ impl TaskManager {
                 RunAction::Spawn => effects.push(Effect::Spawn(id)),
                 RunAction::Abort(cause) => effects.push(Effect::Abort(id.clone(), spec(), cause)),
                 RunAction::Terminate(kill) => effects.push(Effect::Terminate(id, kill)),
-                RunAction::Destroy => effects.push(Effect::Destroy(id)),
+                RunAction::Destroy(stop) => effects.push(Effect::Destroy(id, stop)),
                 RunAction::WakeAt(at_ms) => _ = self.timers.insert((at_ms, id)),
                 RunAction::MarkReported => effects.push(Effect::MarkReported(id)),
             }

@@ -86,7 +86,7 @@ fn describe_action(action: &RunAction) -> String {
         RunAction::Spawn => "spawn".to_owned(),
         RunAction::Abort(_) => "settle".to_owned(),
         RunAction::Terminate(kill) => format!("terminate by {}", kill.deadline_ms),
-        RunAction::Destroy => "destroy".to_owned(),
+        RunAction::Destroy(_) => "destroy".to_owned(),
         RunAction::WakeAt(at_ms) => format!("wake {at_ms}"),
         RunAction::MarkReported => "mark".to_owned(),
     }
@@ -579,7 +579,7 @@ impl ManagerFixture {
             Effect::Terminate(id, kill) => {
                 format!("terminate {} by {}", id.attempt(), kill.deadline_ms)
             }
-            Effect::Destroy(id) => format!("destroy {}", id.attempt()),
+            Effect::Destroy(id, _) => format!("destroy {}", id.attempt()),
             Effect::MarkReported(id) => format!("mark {}", id.attempt()),
             Effect::Remove(id) => format!("remove {}", id.attempt()),
             Effect::KeepOutput(_, namespace, name) => format!("keep {namespace}/{name}"),
@@ -1375,18 +1375,20 @@ fn a_task_stopped_with_its_agent_does_not_count_as_finished() {
     }
 }
 
-/// The servers accept only `Killed` for a run that is Killing, and `Dropped` only for one that is
-/// Staging.
+/// The servers accept only `Killed` for a run that is Killing, and `Dropped` only for one that has
+/// not started.
 #[test]
 fn the_terminal_state_is_valid_from_the_stored_state() {
     let full = || ExitCause::DiskFull {
         message: "full".to_owned(),
     };
+    let broken = || ExitCause::host_fault("broken".to_owned());
     let killed = json!({"spec": {"killed": true}});
     let stop = StopReason::AgentStopped;
     let table = [
         ("Staging", json!({}), full(), "Dropped DiskFull"),
         ("Starting", json!({}), full(), "Failed DiskFull"),
+        ("Running", json!({}), broken(), "Failed HostFailed"),
         ("Killing", killed.clone(), full(), "Killed KillRequested"),
         (
             "Staging",

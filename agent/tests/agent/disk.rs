@@ -222,7 +222,7 @@ pub(crate) fn an_agent_with_a_full_disk_ends_runs_rejects_new_ones_and_restarts(
     fill(&filler);
     host.cluster.put("late", &shell("true"));
     let status = host.until_state("late", "Dropped");
-    assert_eq!(status["reason"], "DiskFull", "{status}");
+    assert_eq!(status["reason"], "HostFailed", "{status}");
     host.kill();
     host.start();
     fs::remove_file(&filler).unwrap();

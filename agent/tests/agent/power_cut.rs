@@ -123,7 +123,7 @@ pub(crate) fn a_pod_waits_for_space_after_a_power_cut_on_a_full_disk() {
     wait::until_true("the status says why the Pod waits", || {
         let task = host.cluster.task("p");
         let message = task["status"]["message"].as_str();
-        message.is_some_and(|text| text.starts_with("cannot write to the agent's data directory"))
+        message.is_some_and(|text| text.contains("No space left on device"))
     });
     host.until_container("main", &json!({"ready": false, "state": {"waiting": {}}}));
     host.until_state("p", "Running");

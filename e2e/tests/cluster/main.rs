@@ -11,6 +11,7 @@ mod agent_reset;
 mod arrays;
 mod bad_input;
 mod blocking_admission;
+mod broken_host;
 mod campaign;
 mod changes;
 mod claims;

@@ -223,6 +223,10 @@ impl ClusterNetwork {
             .map_or(Ok(()), |block| self.routes().repair_table(block, pass))
     }
 
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.problem.is_present()
+    }
+
     pub(super) fn pod_mtu(&self) -> Option<u32> {
         self.routes().mtu
     }

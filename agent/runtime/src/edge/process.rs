@@ -1,6 +1,7 @@
 //! Processes of runs: preparation, launch, supervision, killing, and recovery after an agent
 //! restart.
 
+mod account_uid;
 pub mod cgroup;
 mod container;
 pub mod downtime;
@@ -19,6 +20,7 @@ mod pid_namespace;
 mod pilot;
 mod plain;
 pub mod prepare;
+mod private_dirs;
 mod process_set;
 mod program;
 pub mod recover;
@@ -32,4 +34,5 @@ pub mod stop_all;
 pub mod supervise;
 pub mod usage;
 
+pub use self::namespace_user::{Login, use_login};
 pub use self::process_set::sync_result_files;

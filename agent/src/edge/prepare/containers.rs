@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use client::Backoff;
 use image::edge::ImageRequest;
-use manifests::kinds::agent::GPU_DRIVER_UNAVAILABLE;
+use manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, is_about_limits};
 use runtime::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
     top_layer,
 };
 use runtime::edge::kernel::selinux::SelinuxMode;
 use runtime::edge::kernel::{app_armor, host};
-use runtime::edge::process::{cgroup, interrupted, prepare, script};
+use runtime::edge::process::{interrupted, prepare, script};
 use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
 use runtime::script::PreparedScript;
 use runtime::{APP_ARMOR_DEFAULT, ExitCause, IsolationStep, RunId, RunSpec, StartBlocker};
@@ -170,7 +170,7 @@ impl RunPreparer {
         limits.find(|own| own.contains_key("cpu") || own.contains_key("memory"))?;
         // Only the checkpoint has the notes.
         let notes = self.data_dir.run(id).spec().ok()??.not_enforced;
-        notes.iter().find(|note| cgroup::is_about_limits(note))?;
+        notes.iter().find(|note| is_about_limits(note))?;
         Some("the agent cannot enforce limits on CPU or memory; run `stoa doctor` on its host")
     }
 
@@ -268,8 +268,11 @@ impl RunPreparer {
         let spec = &self
             .share_with_parent(spec, &mut resources)
             .map_err(setup)?;
-        let attached = self.attach_network(id, spec, &mut resources).await;
-        attached.map_err(setup)?;
+        let attached = self
+            .wait_for_network(id, spec, &mut resources, report)
+            .await;
+        attached
+            .map_err(|(blocker, message)| blocked(blocker, "FailedCreatePodSandBox", message))?;
         let plans = match spec.container_spec.as_ref().filter(is_together) {
             Some(run) => self.build_plans(id, spec, run, &mut resources).await,
             None => Ok(Vec::new()),

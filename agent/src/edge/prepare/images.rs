@@ -14,7 +14,7 @@ use image::login::PullSecret;
 use image::name::PullPolicy;
 use k8s_openapi::api::core::v1::Container;
 use runtime::container_spec::{RunContainers, UnpackedImage};
-use runtime::{ExitCause, RunId, StartBlocker};
+use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
 use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -163,6 +163,18 @@ impl RunPreparer {
             }
             if stop.is_cancelled() || !(retries_all || error.is_transient()) {
                 return Err(prepare_failure(error.start_blocker(), message));
+            }
+            // The cause may be this host's DNS or network. The last agent that is tried waits.
+            let may_move = |spec: RunSpec| spec.has_other_agent && !spec.is_pilot();
+            if !retries_all
+                && backoff > BACKOFF_INITIAL
+                && self
+                    .data_dir
+                    .run(id)
+                    .spec()
+                    .is_ok_and(|spec| spec.is_some_and(may_move))
+            {
+                return Err(prepare_failure(StartBlocker::Image, message));
             }
             let delay = backoff.max(error.retry_after());
             let message = format!("{error}; retrying in {} s", delay.as_secs());

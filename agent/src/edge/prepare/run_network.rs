@@ -3,13 +3,51 @@
 use network::dns::ClusterDns;
 use network::{rewrite_agent_endpoint, rewrite_container_ip};
 use runtime::container_spec::{NetworkMode, PreparedResources, RunContainers};
-use runtime::{RunId, RunSpec};
+use runtime::{RunId, RunSpec, StartBlocker};
+use tokio::time::Instant;
 
-use super::RunPreparer;
+use super::containers::ProgressFn;
+use super::{PrepareProgress, RunPreparer};
+use crate::edge::start_wait::{SLOW_AFTER, WAIT_MAX, wait_for};
 use crate::volume::fill_addresses;
 
 impl RunPreparer {
-    pub(super) async fn attach_network(
+    /// Gives the run its network.
+    ///
+    /// # Errors
+    /// The blocker is the host if the cluster network is slow or unavailable there.
+    pub(super) async fn wait_for_network(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        resources: &mut PreparedResources,
+        report: ProgressFn<'_>,
+    ) -> Result<(), (StartBlocker, String)> {
+        let mode = spec.container_spec.as_ref().map(|run| &run.network);
+        let is_bridged = mode == Some(&NetworkMode::Bridge);
+        let what = if is_bridged {
+            "the set-up of its network, which needs a block of Pod addresses and the policies from the servers"
+        } else {
+            "the set-up of its network"
+        };
+        let begun = Instant::now();
+        let on_slow = async { report(PrepareProgress::Message(format!("waiting for {what}"))) };
+        let attached = Box::pin(self.attach_network(id, spec, resources));
+        let message = match wait_for(attached, on_slow, WAIT_MAX).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(message)) => message,
+            None => format!("waited {} s for {what}", WAIT_MAX.as_secs()),
+        };
+
+        // What is wrong with a task fails at once.
+        if is_bridged && (begun.elapsed() >= SLOW_AFTER || self.networks.is_unavailable()) {
+            Err((StartBlocker::Host, message))
+        } else {
+            Err((StartBlocker::HostSetup, message))
+        }
+    }
+
+    async fn attach_network(
         &self,
         id: &RunId,
         spec: &RunSpec,

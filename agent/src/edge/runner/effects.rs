@@ -1,5 +1,7 @@
 //! Executes the task manager's effects off the main loop and reports their results as events.
 
+mod checkpoint;
+mod start_check;
 mod workers;
 
 use std::sync::Arc;
@@ -9,24 +11,29 @@ use std::{io, mem};
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::deleted_pods::keep_output;
 use runtime::edge::files::is_disk_full;
-use runtime::edge::kernel::{clock, host};
+use runtime::edge::kernel::clock;
 use runtime::edge::process::cgroup::Cgroups;
 use runtime::edge::process::cgroup::executor::resize_before_start;
 use runtime::edge::process::fork_server::ForkServer;
-use runtime::edge::process::{downtime, follow, kill, prepare};
+use runtime::edge::process::{downtime, follow, kill};
 use runtime::{
     DowntimeCause, ExitCause, Kill, MissingAccount, RunExit, RunId, RunSpec, StartBlocker,
+    StopReason,
 };
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use self::start_check::StartCheck;
+use super::accounts::AccountLookups;
 use super::slots::{BlockingJobKind, BlockingJobSlots};
 use crate::edge::executor::ExecutorStreams;
 use crate::edge::lifecycle::LifecycleWorkers;
 use crate::edge::prepare::{PrepareOutcome, RunPreparer};
 use crate::edge::probe::Prober;
+use crate::edge::start_wait::{WAIT_MAX, wait_for};
 use crate::edge::volume::LazyClient;
 use crate::task::{Effect, Event, RunEvent, RunNote};
 
@@ -41,9 +48,20 @@ pub(crate) struct EffectRunner {
     streams: Arc<ExecutorStreams>,
     slots: Arc<BlockingJobSlots>,
     preparer: Arc<RunPreparer>,
+    accounts: AccountLookups,
+    /// `None` in the runner of the test itself.
+    start_check: Option<Arc<tokio::sync::Mutex<StartCheck>>>,
     pub(super) workers: Arc<LifecycleWorkers>,
     /// Whether runs that stop with the agent leave their Services first.
     pub(super) delays_shutdown: bool,
+}
+
+/// How a supervisor's part in a run has ended.
+enum Supervision {
+    /// It has exited or released the run.
+    Done { used_fork_server: bool },
+    /// It has not started the command in time, for this reason, and was killed.
+    TimedOut(String),
 }
 
 /// Delay before retrying a run after a host error such as EMFILE.
@@ -73,6 +91,8 @@ impl EffectRunner {
         Self {
             preparer,
             workers: Arc::new(workers),
+            accounts: AccountLookups::default(),
+            start_check: Some(Arc::default()),
             delays_shutdown: false,
             data_dir,
             cgroups,
@@ -110,7 +130,7 @@ impl EffectRunner {
                 Effect::Spawn(id) => this.spawn(id).await,
                 Effect::Abort(id, spec, cause) => this.abort_before_start(id, spec, cause).await,
                 Effect::Terminate(id, kill) => this.terminate(id, kill).await,
-                Effect::Destroy(id) => this.destroy(id).await,
+                Effect::Destroy(id, stop) => this.destroy(id, stop).await,
                 Effect::MarkReported(id) => {
                     this.run_best_effort(
                         BlockingJobKind::Exit,
@@ -153,43 +173,6 @@ impl EffectRunner {
         });
     }
 
-    async fn checkpoint(&self, id: RunId, mut spec: RunSpec) {
-        spec.open_files = host::raise_nofile_limit();
-        // A Mesos executor manages the devices of its tasks.
-        if !spec
-            .requests
-            .as_ref()
-            .is_some_and(|requested| requested.is_executor)
-        {
-            spec.host_gpus = self.preparer.gpus.device_files();
-        }
-        let run = id.clone();
-        let cgroups = self.cgroups.clone();
-        match self
-            .run_blocking(BlockingJobKind::Launch, move |data_dir| {
-                prepare::prepare(data_dir, &run, spec, &cgroups)
-            })
-            .await
-        {
-            Ok(not_enforced) => self.send(Event::Prepared(id, not_enforced)).await,
-            // A new run is dropped, and goes to another agent. A Pod that has run here keeps its place.
-            Err(e) if is_disk_full(&e) && self.data_dir.run(&id).has_lost_checkpoint() => {
-                let deferred = Event::CheckpointDeferred {
-                    id,
-                    message: format!("cannot write to the agent's data directory: {e}"),
-                    at_us: clock::now_us(),
-                };
-                self.send(deferred).await;
-            }
-            Err(e) => {
-                let end =
-                    RunExit::without_start(start_failure("prepare the run", &e), clock::now_us());
-                // A Pod that has lost its checkpoint still holds its volumes.
-                self.finish(id, end).await;
-            }
-        }
-    }
-
     async fn prepare(&self, id: RunId, stop: &CancellationToken) {
         match self.preparer.prepare_command(&id, stop).await {
             PrepareOutcome::Ready => self.send(Event::Run(id, RunEvent::Fetched)).await,
@@ -205,7 +188,10 @@ impl EffectRunner {
         // supervisor directly.
         for is_last in [false, true] {
             match self.supervise(&id, is_last).await {
-                Ok(used_fork_server) => {
+                Ok(Supervision::TimedOut(message)) => {
+                    return self.end_hung_start(id, message).await;
+                }
+                Ok(Supervision::Done { used_fork_server }) => {
                     // In the usual case, the supervisor has left nothing to find out or to remove.
                     if let Ok(Some(end)) = self.data_dir.run(&id).exit()
                         && end.started_us.is_some()
@@ -219,7 +205,12 @@ impl EffectRunner {
                     warn!(run = %id, "the fork server did not start a supervisor; spawning one directly");
                 }
                 Err(error) => {
-                    let cause = start_failure("start the supervisor", &error);
+                    let program = self.supervisor.first().map_or("", String::as_str);
+                    let cause = start_failure(&format!("start the supervisor {program}"), &error);
+                    let cause = self.blame_host(cause).await;
+                    if self.retry_pod_start(&id, &cause).await {
+                        return;
+                    }
                     return self.abort_before_start(id, RunSpec::default(), cause).await;
                 }
             }
@@ -227,9 +218,8 @@ impl EffectRunner {
         self.track(id).await;
     }
 
-    /// Starts a supervisor and waits until it is done. Returns true if the supervisor was requested
-    /// from the fork server.
-    async fn supervise(&self, id: &RunId, skip_fork_server: bool) -> io::Result<bool> {
+    /// Starts a supervisor and waits until it is done.
+    async fn supervise(&self, id: &RunId, skip_fork_server: bool) -> io::Result<Supervision> {
         let run = id.clone();
         let fork_server = self.fork_server.clone();
         let program = self.supervisor.clone();
@@ -237,11 +227,8 @@ impl EffectRunner {
         let job = self.run_blocking(BlockingJobKind::Launch, move |data_dir| {
             let dir = data_dir.run(&run);
             let spec = dir.spec()?.unwrap_or_default();
-            if spec.cgroups.iter().any(|group| !group.exists()) {
-                // The cgroups are missing because the host rebooted between the checkpoint and the
-                // start. Create them again.
-                cgroups.recreate(&spec.cgroups, &spec.limits);
-            }
+            // The host or the agent's service may have restarted since the checkpoint.
+            cgroups.ensure_run(&spec)?;
             resize_before_start(data_dir, &run, &spec);
             if skip_fork_server {
                 return follow::spawn(&program, data_dir.root(), &dir);
@@ -251,7 +238,13 @@ impl EffectRunner {
         });
         let mut supervisor = job.await?;
         let used_fork_server = supervisor.is_from_fork_server();
-        let noted = supervisor.wait_for_start().await;
+        let noted = match self.wait_for_command(id, &mut supervisor).await {
+            Ok(noted) => noted,
+            Err(message) => {
+                follow::kill_supervisor(&self.data_dir.run(id))?;
+                return Ok(Supervision::TimedOut(message));
+            }
+        };
         // A worker reports the start itself, together with the status of the containers.
         if self.workers.is_managed(id) {
             self.workers.wake(id);
@@ -266,21 +259,89 @@ impl EffectRunner {
             Ok(None) => {}
             Err(error) => warn!(run = %id, %error, "cannot wait for the supervisor"),
         }
-        Ok(used_fork_server)
+        Ok(Supervision::Done { used_fork_server })
     }
 
-    /// Tracks a run that has been claimed until it finishes, whatever its current state. Retries
-    /// after host errors.
+    /// Waits until the supervisor has started the command, or has given up.
+    ///
+    /// # Errors
+    /// The message for a start that hangs, which it does on a mount whose server is gone.
+    async fn wait_for_command(
+        &self,
+        id: &RunId,
+        supervisor: &mut follow::Supervisor,
+    ) -> Result<io::Result<()>, String> {
+        let dir = self.data_dir.run(id);
+        let spec = || follow::spec_or_default(&dir).unwrap_or_default();
+        let what = || {
+            let spec = spec();
+            let plan = dir.plans().ok().flatten().into_iter().flatten().next();
+            let place = plan.map_or(spec.sandbox, |plan| plan.working_dir);
+            let program = spec.command.first().map_or("its program", String::as_str);
+            format!(
+                "a file system that does not respond: the process must mount its volumes, enter the working directory {} and load {program}",
+                place.display()
+            )
+        };
+        let on_slow = async {
+            if !spec().is_resumable() {
+                self.send_message(id, Some(format!("waiting for {}", what())))
+                    .await;
+            }
+        };
+        let mut started = Box::pin(supervisor.wait_for_start());
+        match wait_for(&mut started, on_slow, WAIT_MAX).await {
+            Some(noted) => Ok(noted),
+            // Its containers may all be in their restart backoff.
+            None if spec().is_resumable() => Ok(started.await),
+            None => Err(format!("waited {} s for {}", WAIT_MAX.as_secs(), what())),
+        }
+    }
+
+    /// Ends a run whose supervisor was killed because the start hung.
+    async fn end_hung_start(&self, id: RunId, message: String) {
+        let Some(mut end) = self.wait_for_end(&id).await else {
+            return;
+        };
+        // The command may have started in the last moment.
+        if end.started_us.is_none() && end.cause == ExitCause::SupervisorLost {
+            end.cause = ExitCause::NotPrepared { message };
+        }
+        self.finish(id, end).await;
+    }
+
+    /// Removes what a job that was given up will have created for a run, if it ever returns.
+    fn abort_after<T: Send + 'static>(&self, job: JoinHandle<T>, id: RunId, cause: ExitCause) {
+        let this = self.clone();
+        tokio::spawn(async move {
+            let _late = job.await;
+            let abort = move |data_dir: &AgentDataDir, id: &RunId| {
+                let dir = data_dir.run(id);
+                dir.abort_before_start(&RunSpec::default(), cause, clock::now_us())?;
+                follow::resolve_exit(&dir, DowntimeCause::Crashed).map(drop)
+            };
+            this.run_best_effort(BlockingJobKind::Exit, "end the run", id, abort)
+                .await;
+        });
+    }
+
+    /// Tracks a run that has been claimed until it finishes, whatever its current state.
     async fn track(&self, id: RunId) {
+        if let Some(end) = self.wait_for_end(&id).await {
+            self.finish(id, end).await;
+        }
+    }
+
+    /// Like [`Self::wait_for_exit`], but retries after host errors.
+    async fn wait_for_end(&self, id: &RunId) -> Option<RunExit> {
         let mut has_error = false;
         loop {
-            match self.wait_for_exit(&id, &mut has_error).await {
-                Ok(Some(end)) => return self.finish(id, end).await,
-                Ok(None) => return,
+            match self.wait_for_exit(id, &mut has_error).await {
+                Ok(end) => return end,
                 Err(error) => {
                     warn!(run = %id, %error, "cannot monitor the run; retrying");
                     let message = format!("the agent cannot monitor the run: {error}; retrying");
-                    self.send_message(&id, Some(message)).await;
+                    self.send_message(id, Some(message)).await;
                     has_error = true;
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -319,9 +380,25 @@ impl EffectRunner {
         }
     }
 
+    /// Ends a run. If it could not start, first finds out whether the host is at fault.
+    async fn finish(&self, id: RunId, mut end: RunExit) {
+        if end.cause == ExitCause::SupervisorLost {
+            self.request_start_check();
+        } else if end.started_us.is_none() || self.is_pilot_refusal(&id, &end.cause) {
+            end.cause = self.blame_host(end.cause).await;
+        }
+        self.report_end(id, end).await;
+    }
+
+    /// Whether the run is a pilot that has started, but could not start an index.
+    fn is_pilot_refusal(&self, id: &RunId, cause: &ExitCause) -> bool {
+        let spec = || follow::spec_or_default(&self.data_dir.run(id));
+        cause.start_failure().is_some() && spec().is_ok_and(|spec| spec.is_pilot())
+    }
+
     /// Releases a run's resources and then reports its exit, so that its ports are free for the
     /// next run.
-    async fn finish(&self, id: RunId, end: RunExit) {
+    async fn report_end(&self, id: RunId, end: RunExit) {
         self.workers.stop(&id).await;
         self.workers.finish_journal(&id).await;
         // The task manager ignores a container status that arrives after the exit.
@@ -417,11 +494,11 @@ impl EffectRunner {
         }
     }
 
-    async fn destroy(&self, id: RunId) {
-        self.run_best_effort(BlockingJobKind::Kill, "kill", id, |data_dir, id| {
+    async fn destroy(&self, id: RunId, stop: StopReason) {
+        self.run_best_effort(BlockingJobKind::Kill, "kill", id, move |data_dir, id| {
             let dir = data_dir.run(id);
             if let Some(started) = dir.started()? {
-                kill::note_forced_kill(data_dir, id);
+                kill::note_forced_kill(data_dir, id, stop);
                 kill::force_kill(&dir, &started)?;
             } else {
                 follow::kill_supervisor(&dir)?;
@@ -487,8 +564,8 @@ mod tests {
     use std::path::Path;
     use std::sync::{Mutex, mpsc as threads};
 
+    use runtime::Started;
     use runtime::edge::kernel::procs;
-    use runtime::{Started, StopReason};
     use tokio::process::{Child, Command};
 
     use super::*;
@@ -578,7 +655,7 @@ mod tests {
             if has_exited {
                 command.kill().await.unwrap();
             }
-            runner.destroy(id.clone()).await;
+            runner.destroy(id.clone(), StopReason::Requested).await;
             command.wait().await.unwrap();
 
             let cause = ExitCause::Exited {

@@ -2,11 +2,16 @@
 //! that a kill never waits for launches or deletions.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::task::LAUNCHES_MAX;
+
+/// A launch that hangs for longer, as in the lookup of its user, gives its slot to the next.
+const LAUNCH_SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A class of blocking jobs. Jobs of one kind get their slots in FIFO order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +63,15 @@ impl BlockingJobSlots {
             BlockingJobKind::Exit => &self.exit,
             BlockingJobKind::Delete => &self.delete,
         };
-        let _slot = slots.acquire().await.map_err(io::Error::other)?;
-        spawn_blocking(job).await.map_err(io::Error::other)?
+        let slot = slots.acquire().await.map_err(io::Error::other)?;
+        let mut job = spawn_blocking(job);
+        if kind == BlockingJobKind::Launch {
+            if let Ok(done) = timeout(LAUNCH_SLOT_TIMEOUT, &mut job).await {
+                return done.map_err(io::Error::other)?;
+            }
+            drop(slot);
+        }
+        job.await.map_err(io::Error::other)?
     }
 }
 
@@ -70,7 +82,7 @@ impl BlockingJobKind {
         match self {
             // Enough concurrent jobs that their fsyncs can share a journal commit.
             Self::Kill | Self::Forbid | Self::Exit => 8,
-            // Matches the task manager's launch limit, so that no admitted launch waits here.
+            // Matches the task manager's launch limit.
             Self::Launch => LAUNCHES_MAX,
             // All deletions use the same disk, so more concurrency would not help.
             Self::Delete => 2,

@@ -1,4 +1,4 @@
-//! The launch queue: FIFO, with at most [`LAUNCHES_MAX`] launches at a time.
+//! The launch queue. A free slot goes to the user with the fewest launches, whose runs start in FIFO order.
 //!
 //! A waiting run has not started anything, so a kill ends it at once. A later attempt of a task
 //! joins the queue only when all earlier attempts have ended.
@@ -14,17 +14,61 @@ use crate::task::run::{LAUNCH_TIMEOUT_MS, RunEvent, RunState};
 /// command starts. Launches are CPU-bound, so a higher limit would only make each launch slower.
 pub(crate) const LAUNCHES_MAX: usize = 16;
 
-/// The runs that wait for a launch slot, and the runs that are launching, with their launch start
-/// times. A launch that hangs loses its slot, so that it does not block other launches.
+/// A user without a launch gets a slot up to this number, so that none waits for the hung launches of
+/// another.
+const FIRST_LAUNCHES_MAX: usize = 2 * LAUNCHES_MAX;
+
+/// A namespace and, among colleagues, an account.
+type LaunchUser = (String, Option<String>);
+
+/// The runs that wait for a launch slot, and the runs that are launching. A launch that hangs loses its
+/// slot, so that it does not block other launches.
 #[derive(Debug, Default)]
 pub(super) struct LaunchQueue {
-    waiting: VecDeque<RunId>,
-    launching: BTreeMap<RunId, u64>,
+    /// Each run has its position among the runs of all users. No queue is empty.
+    waiting: BTreeMap<LaunchUser, VecDeque<(u64, RunId)>>,
+    next_position: u64,
+    /// Each run has the time at which its launch started.
+    launching: BTreeMap<RunId, (u64, LaunchUser)>,
 }
 
 impl LaunchQueue {
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    fn push(&mut self, user: LaunchUser, id: RunId) {
+        let queue = self.waiting.entry(user).or_default();
+        queue.push_back((self.next_position, id));
+        self.next_position += 1;
+    }
+
+    /// Removes the run that gets the next slot, if a slot is free for it.
+    fn pop(&mut self) -> Option<(LaunchUser, RunId)> {
+        let launches = |user: &LaunchUser| {
+            let all = self.launching.values();
+            all.filter(|(_, other)| other == user).count()
+        };
+        let heads = self.waiting.iter();
+        let heads =
+            heads.filter_map(|(user, queue)| Some((launches(user), queue.front()?.0, user)));
+        let (count, _, user) = heads.min()?;
+        let slots = if count == 0 {
+            FIRST_LAUNCHES_MAX
+        } else {
+            LAUNCHES_MAX
+        };
+        if self.launching.len() >= slots {
+            return None;
+        }
+
+        let user = user.clone();
+        let queue = self.waiting.get_mut(&user)?;
+        let (_, id) = queue.pop_front()?;
+        if queue.is_empty() {
+            self.waiting.remove(&user);
+        }
+        Some((user, id))
     }
 }
 
@@ -35,9 +79,13 @@ impl TaskManager {
         let is_active = |other: &RunId| {
             other.attempt() < id.attempt() && self.run(other).is_some_and(|run| !run.is_over())
         };
-        let awaits_parent = self.runs.get(id).is_some_and(|entry| entry.awaits_parent);
-        if !awaits_parent && !self.runs_of(id.uid()).iter().any(is_active) {
-            self.launch_queue.waiting.push_back(id.clone());
+        let Some(entry) = self.runs.get(id) else {
+            return;
+        };
+        if !entry.awaits_parent && !self.runs_of(id.uid()).iter().any(is_active) {
+            let submitter = entry.spec.submitter().map(str::to_owned);
+            let user = (entry.spec.namespace.clone(), submitter);
+            self.launch_queue.push(user, id.clone());
         }
     }
 
@@ -67,7 +115,7 @@ impl TaskManager {
     }
 
     pub(super) fn free_launch_slot(&mut self, id: &RunId) {
-        if let Some(since_ms) = self.launch_queue.launching.remove(id) {
+        if let Some((since_ms, _)) = self.launch_queue.launching.remove(id) {
             self.timers
                 .remove(&(since_ms + LAUNCH_TIMEOUT_MS, id.clone()));
         }
@@ -80,15 +128,46 @@ impl TaskManager {
     /// Gives each free slot to the next waiting run.
     pub(super) fn fill_launch_slots(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         let launching = &mut self.launch_queue.launching;
-        launching.retain(|_, since_ms| now_ms < *since_ms + LAUNCH_TIMEOUT_MS);
-        while self.launch_queue.launching.len() < LAUNCHES_MAX
-            && let Some(id) = self.launch_queue.waiting.pop_front()
-        {
+        launching.retain(|_, (since_ms, _)| now_ms < *since_ms + LAUNCH_TIMEOUT_MS);
+        while let Some((user, id)) = self.launch_queue.pop() {
             if self.is_waiting(&id) {
-                self.launch_queue.launching.insert(id.clone(), now_ms);
+                self.launch_queue
+                    .launching
+                    .insert(id.clone(), (now_ms, user));
                 self.timers.insert((now_ms + LAUNCH_TIMEOUT_MS, id.clone()));
                 self.apply(&id, RunEvent::SlotGranted, now_ms, effects);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_launches_of_one_user_do_not_delay_another() {
+        let mut queue = LaunchQueue::default();
+        let push = |queue: &mut LaunchQueue, namespace: &str, count: usize| {
+            for number in 0..count {
+                let id = RunId::new(&format!("{namespace}{number}"), 0).unwrap();
+                queue.push((namespace.to_owned(), None), id);
+            }
+        };
+        let fill = |queue: &mut LaunchQueue| {
+            let mut started = Vec::new();
+            while let Some((user, id)) = queue.pop() {
+                started.push(id.uid().to_owned());
+                queue.launching.insert(id, (0, user));
+            }
+            started
+        };
+        push(&mut queue, "array", 100);
+        assert_eq!(fill(&mut queue).len(), LAUNCHES_MAX);
+        push(&mut queue, "echo", 2);
+        assert_eq!(fill(&mut queue), ["echo0"]);
+        queue.launching.pop_first();
+        queue.launching.pop_first();
+        assert_eq!(fill(&mut queue), ["echo1"]);
     }
 }

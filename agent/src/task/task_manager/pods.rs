@@ -91,7 +91,7 @@ impl TaskManager {
         self.apply(id, event, now_ms, effects);
     }
 
-    /// Lets a Pod wait for the disk space for its checkpoint. It holds no launch slot meanwhile.
+    /// Lets a Pod wait until the host can write its checkpoint. It holds no launch slot meanwhile.
     pub(super) fn defer_checkpoint(
         &mut self,
         id: &RunId,

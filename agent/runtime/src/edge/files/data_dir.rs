@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ use super::running_runs::RunningRuns;
 use super::shared_sync::SharedSync;
 use super::user_ids::UserIds;
 use super::{sync_dir, tree};
-use crate::edge::kernel::host;
 use crate::{LogRotation, RunId, RunSpec};
 
 /// Number of attempts to remove a run's directory. The attempts last long enough for an exiting
@@ -42,7 +41,7 @@ pub struct AgentDataDir {
     /// The sync of `tasks`.
     runs_sync: SharedSync,
     /// The flock, held until the agent exits.
-    _lock: File,
+    lock: File,
 }
 
 impl AgentDataDir {
@@ -75,8 +74,24 @@ impl AgentDataDir {
             runs_sync: SharedSync::default(),
             root,
             log_limits: LogRotation::default(),
-            _lock: lock,
+            lock,
         })
+    }
+
+    /// Checks that the path still leads to the directory that was opened.
+    ///
+    /// # Errors
+    /// It was deleted or unmounted, or cannot be read. A new run would otherwise create it again.
+    pub fn verify(&self) -> io::Result<()> {
+        let own = self.lock.metadata()?;
+        match fs::metadata(self.root.join("lock")) {
+            Ok(found) if (found.dev(), found.ino()) == (own.dev(), own.ino()) => Ok(()),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            Ok(_) | Err(_) => Err(io::Error::new(
+                ErrorKind::NotFound,
+                "the data directory was deleted, replaced or unmounted while the agent ran",
+            )),
+        }
     }
 
     /// Sets the log rotation limits for every run.
@@ -195,18 +210,6 @@ impl AgentDataDir {
     pub(super) fn forget(&self, id: &RunId) {
         self.running.forget(id);
         self.forced_kills.forget(id);
-    }
-
-    /// Returns the UID or GID for a namespace's file that had `id` on another agent. Each agent has
-    /// its own ID for the namespace's user.
-    ///
-    /// # Errors
-    /// That ID cannot be allocated.
-    pub fn local_id(&self, namespace: &str, id: u32) -> io::Result<u32> {
-        if host::NAMESPACE_USER_IDS.contains(&id) && host::features().has_namespace_users() {
-            return self.user_ids.get_or_allocate(namespace);
-        }
-        Ok(id)
     }
 }
 

@@ -6,10 +6,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::Path;
 
-use manifests::kinds::namespace_uid::{UID_RULE, is_assignable};
 use nix::unistd::User;
 
 use super::mesos_user::account_of;
+use super::{account_uid, private_dirs};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::host;
 use crate::{HostAccount, MissingAccount, NamespaceUser, RunId, RunSpec};
@@ -26,11 +26,15 @@ pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec)
         return Ok(());
     };
     if let Some(name) = &user.submitter {
-        user.account = Some(log_in(name, spec)?);
+        if user.account.is_none() {
+            user.account = Some(log_in(data_dir, name, Login::look_up(name)?, spec)?);
+        }
     } else {
         let id = match user.assigned {
             Some(id) => data_dir.user_ids.claim_assigned(id, &spec.namespace),
-            None => data_dir.user_ids.get_or_allocate(&spec.namespace),
+            None => data_dir
+                .user_ids
+                .get_or_allocate(&spec.namespace, user.identity.as_deref()),
         };
         let failure = |e: io::Error| {
             io::Error::new(
@@ -41,7 +45,9 @@ pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec)
         user.id = Some(id.map_err(failure)?);
     }
     user.hidden = outermost_private_dir(data_dir.root()).to_path_buf();
-    user.accounts = data_dir.run(run).path().to_path_buf();
+    let dir = data_dir.run(run);
+    user.accounts = dir.path().to_path_buf();
+    user.private_dirs = Some(Box::new(private_dirs::choose(&dir, &user)));
     if let Some(pod) = &mut spec.container_spec {
         pod.volume_group = user.ids().map(|(_, gid)| gid);
     }
@@ -49,21 +55,59 @@ pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec)
     Ok(())
 }
 
-/// Looks the submitter up through NSS, and gives the run her home and her shell.
-fn log_in(name: &str, spec: &mut RunSpec) -> io::Result<HostAccount> {
+/// What the host's account database has about a submitter.
+#[derive(Clone, Debug)]
+pub struct Login {
+    user: User,
+    account: HostAccount,
+}
+
+impl Login {
+    /// Looks an account and its groups up through NSS, which may block for a long time.
+    ///
+    /// # Errors
+    /// The lookup has failed, so it is unknown whether the account exists.
+    pub fn look_up(name: &str) -> io::Result<Option<Self>> {
+        let Some(user) = User::from_name(name)? else {
+            return Ok(None);
+        };
+        let account = account_of(&user)?;
+        Ok(Some(Self { user, account }))
+    }
+}
+
+/// Records the result of the submitter's lookup in the spec, so that preparing the run needs none.
+///
+/// # Errors
+/// The host lacks the account, or no job may run as it.
+pub fn use_login(
+    data_dir: &AgentDataDir,
+    login: Option<Login>,
+    spec: &mut RunSpec,
+) -> io::Result<()> {
+    let name = spec.submitter().unwrap_or_default().to_owned();
+    let account = log_in(data_dir, &name, login, spec)?;
+    if let Some(user) = &mut spec.namespace_user {
+        user.account = Some(account);
+    }
+    Ok(())
+}
+
+/// Gives the run its submitter's home and shell.
+fn log_in(
+    data_dir: &AgentDataDir,
+    name: &str,
+    login: Option<Login>,
+    spec: &mut RunSpec,
+) -> io::Result<HostAccount> {
     let missing = || {
         io::Error::other(MissingAccount {
             agent: spec.env.get("STOA_AGENT").cloned().unwrap_or_default(),
             account: name.to_owned(),
         })
     };
-    let user = User::from_name(name)?.ok_or_else(missing)?;
-    if !is_assignable(user.uid.as_raw()) {
-        let uid = user.uid;
-        return Err(io::Error::other(format!(
-            "no job runs as {name:?}: its uid {uid} {UID_RULE}"
-        )));
-    }
+    let Login { user, account } = login.ok_or_else(missing)?;
+    account_uid::claim(&user, &data_dir.user_ids)?;
     // The task may have chosen another.
     if let Some(home) = spec
         .env
@@ -75,7 +119,7 @@ fn log_in(name: &str, spec: &mut RunSpec) -> io::Result<HostAccount> {
     spec.env
         .entry("SHELL".to_owned())
         .or_insert_with(|| user.shell.display().to_string());
-    account_of(&user)
+    Ok(account)
 }
 
 /// Returns the outermost ancestor of the data directory that other users cannot enter, or the data
@@ -107,11 +151,19 @@ pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
         // parent directories keep out users from outside the run.
         fs::set_permissions(sandbox, Permissions::from_mode(0o1777))?;
     }
+    ensure_files(spec)
+}
+
+/// Creates the run's private directories and account files, unless they are up to date.
+pub(super) fn ensure_files(spec: &RunSpec) -> io::Result<()> {
+    let user = spec.namespace_user.as_ref();
+    if let Some(dirs) = user.and_then(|user| user.private_dirs.as_ref()) {
+        private_dirs::ensure(dirs)?;
+    }
     ensure_account_files(spec)
 }
 
-/// Writes the run's passwd and group files, unless they are up to date.
-pub(super) fn ensure_account_files(spec: &RunSpec) -> io::Result<()> {
+fn ensure_account_files(spec: &RunSpec) -> io::Result<()> {
     let Some(NamespaceUser {
         id: Some(id),
         accounts,

@@ -2,13 +2,13 @@
 
 use std::io;
 
-use runtime::edge::process::interrupted;
-use runtime::{DowntimeCause, RunId, RunSpec};
+use runtime::edge::process::{follow, interrupted};
+use runtime::{DowntimeCause, ExitCause, RunId, RunSpec, StartBlocker};
 use tracing::{info, warn};
 
 use super::{BlockingJobKind, EffectRunner, RETRY_DELAY};
 use crate::edge::lifecycle;
-use crate::task::{Event, RunEvent};
+use crate::task::{Event, RunEvent, RunNote};
 
 impl EffectRunner {
     /// Starts a run's worker. It is registered on return, so that the next effect finds it.
@@ -51,6 +51,30 @@ impl EffectRunner {
         self.send(Event::Run(id.clone(), RunEvent::Interrupted))
             .await;
         Ok(true)
+    }
+
+    /// If the host is at fault and the run is a Pod that has its place here, makes it wait and start
+    /// again, and returns true.
+    pub(super) async fn retry_pod_start(&self, id: &RunId, cause: &ExitCause) -> bool {
+        let ExitCause::NotProvisioned {
+            obstacle: StartBlocker::Host,
+            message,
+        } = cause
+        else {
+            return false;
+        };
+        let spec = follow::spec_or_default(&self.data_dir.run(id)).unwrap_or_default();
+        if spec.pod().is_none() || (spec.origin.is_some() && !spec.is_resumable()) {
+            return false;
+        }
+
+        self.workers.stop(id).await;
+        let blocked = RunNote::Blocked(StartBlocker::Host, message.clone());
+        self.send(Event::Note(id.clone(), blocked)).await;
+        tokio::time::sleep(5 * RETRY_DELAY).await;
+        self.send(Event::Run(id.clone(), RunEvent::Interrupted))
+            .await;
+        true
     }
 
     /// Reports the container status of a run that has no processes.

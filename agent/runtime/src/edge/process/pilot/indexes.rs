@@ -98,7 +98,11 @@ impl SupervisedPilot<'_> {
         for event in self.starter.take_events(has_sigchld)? {
             match (event, &mut self.running) {
                 (IndexEvent::Refused(message), _) => self.on_refusal(message)?,
-                (IndexEvent::NotLaunched(message), _) if launch::is_setup_failure(&message) => {
+                // A program that is missing here may exist on another host.
+                (IndexEvent::NotLaunched(message), _)
+                    if launch::is_setup_failure(&message)
+                        || (self.spec.has_other_agent && self.starter.has_fixed_program()) =>
+                {
                     self.on_refusal(message)?;
                 }
                 (IndexEvent::Started(pid), Some(run)) => run.pid = Some(pid),
@@ -141,7 +145,9 @@ impl SupervisedPilot<'_> {
         let Some(run) = &mut self.running else {
             return Ok(());
         };
-        run.meter.sample_if_due(&self.spec.cgroups);
+        if run.meter.sample_if_due(&self.spec.cgroups) {
+            self.starter.check_sessions();
+        }
         if self
             .script
             .as_mut()
@@ -271,6 +277,7 @@ impl SupervisedPilot<'_> {
         }
         self.drain_output()?;
         let measurement = self.meter.measure();
+        self.starter.ended_namespaces.clear();
         let Some(run) = self.running.take() else {
             return Ok(());
         };
@@ -291,7 +298,8 @@ impl SupervisedPilot<'_> {
         let mut exit = self.index_exit(&run, &measurement, usage);
         let is_clean = self.move_files(run.id, &mut exit.exit);
         self.journal.end(&exit)?;
-        if measurement.is_spent || !is_clean || !self.starter.is_ready() {
+        let is_usable = !measurement.is_spent && is_clean && self.starter.is_ready();
+        if !is_usable || !self.starter.temporary.clear() || self.meter.has_leftovers() {
             self.end = Some(SUCCESS);
         }
         self.has_news |= !self.has_rows || !self.cursor.has_next() || self.end.is_some();
@@ -332,6 +340,7 @@ impl SupervisedPilot<'_> {
                 peak_memory_bytes: usage.known_peak_bytes(),
                 cpu_us: Some(usage.cpu_us),
                 fork_refusal: measurement.fork_refusal,
+                shared_memory_bytes: measurement.shared_bytes,
                 ..RunExit::new(cause, Some(run.started_us), clock::now_us())
             },
             killed: run.stop.and_then(|stop| stop.reason),
