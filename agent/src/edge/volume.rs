@@ -15,6 +15,7 @@ mod csi;
 mod empty_dir;
 mod fs_group;
 mod host_path;
+pub(crate) mod namespace_files;
 mod persistent;
 mod pod_dirs;
 mod provisioner;

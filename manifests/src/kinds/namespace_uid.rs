@@ -1,6 +1,20 @@
-//! The uid that an administrator gives a namespace's user on all hosts.
+//! What decides the uid of a namespace's user: the namespace's identity, or an administrator.
 
 use std::ops::RangeInclusive;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Tells a namespace from earlier ones of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NamespaceIdentity {
+    /// The Namespace's `metadata.uid`.
+    pub uid: String,
+    /// When it was created.
+    pub creation_timestamp: Time,
+}
 
 /// The Namespace annotation that has the uid. The same number is the gid.
 pub const UID_ANNOTATION: &str = "stoa.dev/uid";

@@ -24,6 +24,8 @@ use super::container::{Network, Security, Volume};
 use super::gpu::GpuSelector;
 use super::kubernetes;
 use super::mesos::MesosTask;
+use super::mesos_container::MesosRlimit;
+use super::namespace_uid::NamespaceIdentity;
 use super::reservation::ReservationAffinity;
 use super::submission::Submission;
 use crate::dependency::After;
@@ -121,6 +123,10 @@ pub struct TaskSpec {
     /// That user's uid and gid. The server copies it from the namespace's annotation `stoa.dev/uid`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_uid: Option<u32>,
+    /// The namespace that this user belongs to. Only the server sets it. Agents give a recreated
+    /// namespace another uid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_identity: Option<Box<NamespaceIdentity>>,
     /// In a namespace of colleagues: who last changed or reran the task. Only the server sets it. Commands without
     /// an image run as the account of this name, in place of the namespace's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -194,6 +200,9 @@ pub struct TaskSpec {
     /// process (pid 1) counts too.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub limits: ResourceList,
+    /// The rlimits of the task's processes. A hard limit cannot exceed the agent's own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rlimits: Vec<MesosRlimit>,
     /// The model or the memory that each of the task's GPUs must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_selector: Option<Box<GpuSelector>>,

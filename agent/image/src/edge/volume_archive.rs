@@ -24,6 +24,13 @@ const CHECKSUM_PREFIX: &str = "stoa sha256 ";
 const XATTR_PREFIX: &str = "SCHILY.xattr.";
 const CAPABILITY: &str = "security.capability";
 
+/// Each host labels its files itself.
+const SELINUX_LABEL: &str = "security.selinux";
+
+/// The attribute of a volume's directory in which an agent notes the uid of its namespace's user. It
+/// holds only on that host, so archives leave it out. Tasks cannot set it.
+pub const USER_XATTR: &str = "trusted.stoa.user";
+
 /// Receives a file's path, and what was left out of it.
 pub type OmissionSink<'a> = &'a mut dyn FnMut(&Path, &str);
 

@@ -14,7 +14,7 @@ use rustix::fs::{OFlags, ResolveFlags};
 use rustix::process::{getegid, geteuid};
 use tokio::task::spawn_blocking;
 
-use crate::edge::volume::{PersistentOwner, PersistentVolumes};
+use crate::edge::volume::{PersistentOwner, PersistentVolumes, namespace_files};
 
 /// Maximum number of bytes to read from `/etc/passwd` or `/etc/group`.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
@@ -44,6 +44,9 @@ pub(super) async fn plans(
             Some(_) => PersistentVolumes::open_to_pod(data, owner),
             None => PersistentVolumes::chown(&id, data, owner),
         };
+        if let Some(uid) = spec.namespace_user.as_ref().and_then(|user| user.id) {
+            adopt_volumes(&selected, &resources, uid)?;
+        }
         if features.users {
             give_volumes(&selected, &resources, &plans, give)?;
         }
@@ -97,6 +100,23 @@ fn ensure_symlink(target: &Path, link: &Path) -> io::Result<()> {
     }
 }
 
+/// Gives the namespace's user the files of earlier ones, also in a volume that it only reads.
+fn adopt_volumes(
+    pod: &RunContainers,
+    resources: &PreparedResources,
+    uid: u32,
+) -> Result<(), String> {
+    for volume in pod.volumes.iter().filter(|one| one.persistent.is_some()) {
+        let name = &volume.name;
+        if let Some(data) = resources.volumes.get(name) {
+            namespace_files::adopt(data, uid).map_err(|error| {
+                format!("cannot give the volume {name:?} to uid {uid}: {error}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
 /// Gives each persistent volume to the user of the first container that can write to it.
 fn give_volumes(
     pod: &RunContainers,
@@ -133,7 +153,7 @@ fn give_volumes(
 pub(super) fn resolve_ids(plan: &ProcessPlan, image: Option<&UnpackedImage>) -> Option<(u32, u32)> {
     let own = (geteuid().as_raw(), getegid().as_raw());
     for step in &plan.steps {
-        if let IsolationStep::NamespaceUser { id } = step {
+        if let IsolationStep::NamespaceUser { id, .. } = step {
             return Some((*id, *id));
         }
         if let IsolationStep::Account(account) = step {

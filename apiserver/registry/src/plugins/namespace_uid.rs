@@ -1,9 +1,12 @@
-//! The annotation that gives a namespace's user one uid on all hosts, and its copy in each task.
+//! The annotation that gives a namespace's user one uid on all hosts. Each task has a copy of it, and
+//! of the namespace's identity.
 //!
 //! A record in the store names the namespace that got each uid last. It guards the commit, so two
 //! concurrent writes cannot both take a uid.
 
-use manifests::kinds::namespace_uid::{UID_ANNOTATION, parse_uid};
+use manifests::codec;
+use manifests::data_version::DataVersion;
+use manifests::kinds::namespace_uid::{NamespaceIdentity, UID_ANNOTATION, parse_uid};
 use manifests::kinds::{GROUP, Task, TaskSpec};
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
@@ -11,11 +14,13 @@ use serde_json::{Value, json};
 
 use super::host_permissions::{self, AGENT_USERS};
 use super::{AdmissionAttributes, pool_access, security};
+use crate::data_version::stored_version;
 use crate::field::{Field, field};
 use crate::kinds::task::specs;
 use crate::staged_txn::StagedTxn;
 
 const UID: Field<u32> = field!(Task, spec.namespace_uid?);
+const IDENTITY: Field<Box<NamespaceIdentity>> = field!(Task, spec.namespace_identity?);
 
 fn annotation(namespace: &Value) -> Option<&str> {
     namespace["metadata"]["annotations"][UID_ANNOTATION].as_str()
@@ -32,6 +37,17 @@ pub(crate) fn assigned(staged: &mut StagedTxn, name: &str) -> Option<u32> {
     let namespace = staged.read(&keys::object("", "namespaces", None, name))?;
     let uid = parse_uid(annotation(&namespace)?).ok()?;
     (last_owner(staged, uid)? == name).then_some(uid)
+}
+
+/// Returns the namespace's identity, once every server knows that field of a task.
+pub(crate) fn identity(staged: &mut StagedTxn, name: &str) -> Option<Box<NamespaceIdentity>> {
+    #[cfg(test)]
+    let _reads = crate::testing::UnorderedReads::enter();
+    if stored_version(staged.view()) <= DataVersion::BASELINE {
+        return None;
+    }
+    let namespace = staged.read(&keys::object("", "namespaces", None, name))?;
+    codec::from_value(&namespace["metadata"]).ok()
 }
 
 /// Checks a change of a Namespace's annotation, and records the new owner of the uid.
@@ -89,49 +105,83 @@ fn record_owner(staged: &mut StagedTxn, name: &str, value: &str) -> Result<(), S
     Ok(())
 }
 
-/// Sets `spec.namespaceUid`, and rejects a value of the writer's own.
+/// Sets `spec.namespaceUid` and `spec.namespaceIdentity`, and rejects values of the writer's own.
 pub(crate) fn set_on_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let old = request.old.unwrap_or_default();
-    let wanted = uid_of_task(request, UID.get(old));
+    let namespace = request.namespace();
+    let (uid, identity) = match user_change(request) {
+        UserChange::Kept => (UID.get(old), IDENTITY.get(old)),
+        UserChange::Chosen => (
+            assigned(request.staged, namespace),
+            identity(request.staged, namespace),
+        ),
+        UserChange::Absent => (None, None),
+    };
+
+    // A new task may be the copy of one in another namespace.
+    if request.old.is_none() && IDENTITY.is_set(&request.object) {
+        IDENTITY.remove(request.object.json_mut());
+    }
+    set_field(request, &UID.untyped(), json!(uid))?;
+    set_field(request, &IDENTITY.untyped(), json!(identity))
+}
+
+fn set_field(
+    request: &mut AdmissionAttributes<'_>,
+    field: &Field<Value>,
+    wanted: Value,
+) -> Result<(), StatusError> {
+    let old = request.old.unwrap_or_default();
     let task = &*request.object;
-    if *UID.json(task) == json!(wanted) {
+    if *field.json(task) == wanted {
         return Ok(());
     }
     // A run that a restore adopts may have started with a uid that the snapshot does not know.
-    if UID.is_set(task) && UID.differs(old, task) && request.context.adopted_uid.is_none() {
+    if field.is_set(task) && field.differs(old, task) && request.context.adopted_uid.is_none() {
         let resource = &request.write.resource;
-        return resource.reject_invalid(task, vec![set_by_server("spec")]);
+        return resource.reject_invalid(task, vec![set_by_server(field.path().to_owned())]);
     }
-    UID.set_or_remove(request.object.json_mut(), wanted);
+    field.set_json(request.object.json_mut(), wanted);
     Ok(())
 }
 
-/// A task keeps its uid until its process changes, so a new annotation stops and reruns nothing.
-fn uid_of_task(request: &mut AdmissionAttributes<'_>, stored: Option<u32>) -> Option<u32> {
+/// What a write does to a task's namespace user.
+enum UserChange {
+    Kept,
+    Chosen,
+    Absent,
+}
+
+/// A task keeps its user until its process changes, so a new annotation stops and reruns nothing.
+fn user_change(request: &AdmissionAttributes<'_>) -> UserChange {
     if !field!(Task, spec.namespace_user?).is_true(&request.object) {
-        return None;
+        return UserChange::Absent;
     }
-    let namespace = request.namespace();
     let changed = security::changed_specs(&request.write.resource, &request.object, request.old);
     match changed.first() {
-        None => stored,
-        Some(task) if task.spec.runs_as_namespace_user() => assigned(request.staged, namespace),
-        Some(_) => None,
+        None => UserChange::Kept,
+        Some(task) if task.spec.runs_as_namespace_user() => UserChange::Chosen,
+        Some(_) => UserChange::Absent,
     }
 }
 
-/// Rejects the field in the entries of a TaskGroup. Its tasks get it when they are created.
+/// Rejects these fields in the entries of a TaskGroup. Its tasks get them when they are created.
 pub(crate) fn check_group(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
-    let entries = specs::all(resource, &request.object, None).into_iter();
-    let with_uid = entries.filter(|entry| field!(TaskSpec, namespace_uid?).is_set(entry.now));
-    let causes = with_uid.map(|entry| set_by_server(&entry.path));
-    resource.reject_invalid(&request.object, causes.collect())
+    let fields = [
+        field!(TaskSpec, namespace_uid?).untyped(),
+        field!(TaskSpec, namespace_identity?).untyped(),
+    ];
+    let mut causes = Vec::new();
+    for entry in specs::all(resource, &request.object, None) {
+        for field in fields.iter().filter(|field| field.is_set(entry.now)) {
+            causes.push(set_by_server(format!("{}.{}", entry.path, field.path())));
+        }
+    }
+    resource.reject_invalid(&request.object, causes)
 }
 
-fn set_by_server(path: &str) -> StatusCause {
-    let text = format!(
-        "the server copies it from the namespace's annotation {UID_ANNOTATION}; leave it out"
-    );
-    StatusCause::forbidden(format!("{path}.namespaceUid"), &text)
+fn set_by_server(path: String) -> StatusCause {
+    let text = "the server copies it from the task's Namespace; leave it out";
+    StatusCause::forbidden(path, text)
 }

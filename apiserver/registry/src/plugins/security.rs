@@ -6,18 +6,18 @@
 
 use std::borrow::Cow;
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, SeccompProfile};
 use manifests::kinds::{Task, TaskGroupSpec, TaskSpec};
-use manifests::{codec, lifecycle};
+use manifests::{codec, lifecycle, ports};
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, HOST_ACCESS, PRIVILEGED};
-use super::{namespace_uid, parent, submitter};
+use super::{namespace_uid, network_policy, parent, submitter};
 use crate::authorize::is_superuser;
 use crate::draft::DraftObject;
 use crate::field::field;
@@ -29,8 +29,8 @@ use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
 /// Runs commands without an image as the namespace's user, unless the writer and the namespace allow the agent's.
-/// Gives processes a network of their own where the namespace forbids the host's. Decides whether a
-/// Mesos task may raise hard rlimits.
+/// Gives processes a network of their own where the namespace forbids the host's, or a NetworkPolicy
+/// selects them. Decides whether a Mesos task may raise hard rlimits.
 pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     if !request.is_enforced() {
         return Ok(());
@@ -41,7 +41,8 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
     let staged = &mut *request.staged;
     let object = &mut request.object;
     let namespace = write.namespace.as_deref().unwrap_or_default();
-    let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
+    let levels = levels(staged, namespace);
+    let is_enforced = levels.enforce > PodSecurityLevel::Privileged;
     // `spec.mesos` cannot change later. Only the agent knows whether an rlimit exceeds its own.
     if old.is_none() && field!(Task, spec.mesos?.container?).is_set(object) {
         let may_raise = field!(Task, spec.mesos?.container?.rlimits).has_key(object)
@@ -50,14 +51,19 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
         field!(Task, spec.mesos?.container?.may_raise_rlimits)
             .set_or_remove(object.json_mut(), may_raise.then_some(true));
     }
-    if !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS) {
+    let labels = || codec::from_value(&object["metadata"]["labels"]).unwrap_or_default();
+    let leaves_host_network =
+        is_enforced || (write.is_task() && is_isolated(staged, namespace, &levels, labels));
+    let keeps_user = !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS);
+    if keeps_user && !leaves_host_network {
         return Ok(());
     }
 
     // A change of the JSON drops the decoded spec, so decide first, and change it only if necessary.
     let mut changes = Vec::new();
     for ChangedSpec { pointer, spec, .. } in changed_specs(&write.resource, object, old) {
-        let needs_user = spec.has_host_command()
+        let needs_user = !keeps_user
+            && spec.has_host_command()
             && spec.namespace_user.is_none()
             && namespace_user_conflict(&spec).is_none();
         let is_unset = spec
@@ -71,7 +77,7 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
             confined.namespace_user = confined.namespace_user.or(needs_user.then_some(true));
             confined.host_account().is_some()
         };
-        let needs_bridge = is_enforced && is_unset && has_processes && !has_account;
+        let needs_bridge = leaves_host_network && is_unset && has_processes && !has_account;
         if needs_user || needs_bridge {
             changes.push((pointer, needs_user, needs_bridge));
         }
@@ -100,7 +106,8 @@ pub(crate) fn confine_pod(
     spec: &mut TaskSpec,
 ) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
+    let levels = levels(staged, namespace);
+    let is_enforced = levels.enforce > PodSecurityLevel::Privileged;
     spec.submitter = submitter::of_request(staged, namespace, context);
     let lacks = |permission| is_enforced || is_withheld(namespace, context, permission);
     if !spec.has_host_command() {
@@ -117,12 +124,30 @@ pub(crate) fn confine_pod(
     } else if lacks(AGENT_USERS) && namespace_user_conflict(spec).is_none() {
         spec.namespace_user = Some(true);
         spec.namespace_uid = namespace_uid::assigned(staged, namespace);
+        spec.namespace_identity = namespace_uid::identity(staged, namespace);
     }
     // Elsewhere a `process` Pod is on the host's network without requesting it.
     let requests_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-    if is_enforced && !requests_host && spec.host_account().is_none() {
+    if requests_host || spec.host_account().is_some() {
+        return;
+    }
+    let labels = || pod.metadata.labels.clone().unwrap_or_default();
+    if is_enforced
+        || (ports::uses_host_network(spec) && is_isolated(staged, namespace, &levels, labels))
+    {
         "Bridge".clone_into(&mut spec.network.get_or_insert_default().mode);
     }
+}
+
+/// Whether a NetworkPolicy takes a task off the host's network, where it would have no effect. A namespace
+/// that an administrator has opened to the hosts keeps that network, which needs no root on an agent.
+fn is_isolated(
+    staged: &StagedTxn,
+    namespace: &str,
+    levels: &PodSecurityLevels,
+    labels: impl FnOnce() -> BTreeMap<String, String>,
+) -> bool {
+    !levels.waives_permissions && network_policy::selects(staged, namespace, labels)
 }
 
 /// Returns the permissions for whose lack [`confine_pod`] confines the requester's Pods.
@@ -290,7 +315,7 @@ fn violations(
     specs: &[(&str, &TaskSpec)],
 ) -> Option<String> {
     let found = specs.iter().flat_map(|(path, spec)| {
-        let found = level.violations(spec, &levels.uri_hosts).into_iter();
+        let found = level.violations(spec, levels).into_iter();
         found.map(move |violation| format!("{path}.{violation}"))
     });
     let found = host_permissions::join_findings(found)?;

@@ -71,7 +71,14 @@ pub(super) fn from_stored(resource: ExportedResource<'_>, mut stored: Value) -> 
         (GROUP, "tasks") => remove(
             object,
             "/spec",
-            &["agent", "reservation", "pool", "namespaceUid", "submitter"],
+            &[
+                "agent",
+                "reservation",
+                "pool",
+                "namespaceUid",
+                "namespaceIdentity",
+                "submitter",
+            ],
         ),
         (GROUP, "taskgroups") => {
             let members = object

@@ -18,6 +18,10 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
         ("Task", "agent") => of_task(json!({"agent": "a9"})),
         ("Task", "reservation") => of_task(json!({"reservation": "default/r"})),
         ("Task", "namespaceUid") => of_task(json!({"namespaceUid": 2000})),
+        ("Task", "namespaceIdentity") => {
+            let identity = json!({"uid": "u", "creationTimestamp": "2026-01-01T00:00:00Z"});
+            of_task(json!({"namespaceIdentity": identity}))
+        }
         ("Task", "group") => (
             "tasks",
             json!({"framework": "f", "command": ["true"], "group": "g"}),

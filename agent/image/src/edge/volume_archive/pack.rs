@@ -18,7 +18,8 @@ use tar::EntryType;
 
 use super::header::{PaxHeader, padding};
 use super::{
-    COMMENT, ChecksumStream, FIRST_COMMENT, OmissionSink, XATTR_PREFIX, at, is_volume_xattr,
+    COMMENT, ChecksumStream, FIRST_COMMENT, OmissionSink, SELINUX_LABEL, USER_XATTR, XATTR_PREFIX,
+    at, is_volume_xattr,
 };
 use crate::edge::tar_reader::{BLOCK_BYTES, EXTENTS_MAX};
 
@@ -43,6 +44,9 @@ enum ArchivePurpose {
     /// `stoa cp`, which gets the whole content of each file.
     Copy,
 }
+
+/// The agent's own notes about a volume, which hold only on its host.
+const AGENT_XATTR_PREFIX: &str = "trusted.stoa.";
 
 struct VolumePacker<'a> {
     purpose: ArchivePurpose,
@@ -201,6 +205,10 @@ impl<'a> VolumePacker<'a> {
             opened => File::from(opened?),
         };
         let found = handle.metadata()?;
+        // A socket has no content, and its program creates it again.
+        if found.file_type().is_socket() {
+            return Ok(None);
+        }
         if let Some(reason) = self.omission(&found) {
             (self.omit)(path, reason);
             return Ok(None);
@@ -238,9 +246,7 @@ impl<'a> VolumePacker<'a> {
         // The character device 0:0 is a whiteout of overlayfs, which any user may create. In a
         // sandbox, it stands for a sent file that the run has deleted.
         let keeps_whiteout = found.rdev() == 0 && self.purpose == ArchivePurpose::Volume;
-        if kind.is_socket() {
-            Some("a socket")
-        } else if kind.is_block_device() || (kind.is_char_device() && !keeps_whiteout) {
+        if kind.is_block_device() || (kind.is_char_device() && !keeps_whiteout) {
             Some("a device node")
         } else {
             (kind.is_dir() && found.dev() != self.device).then_some("another file system")
@@ -278,7 +284,8 @@ impl<'a> VolumePacker<'a> {
         };
         for name in names.split(|byte| *byte == 0) {
             match str::from_utf8(name) {
-                Ok("" | "security.selinux") => {}
+                Ok("" | SELINUX_LABEL | USER_XATTR) => {}
+                Ok(name) if name.starts_with(AGENT_XATTR_PREFIX) => {}
                 Ok(name) if is_volume_xattr(name) => {
                     let length = fgetxattr(file, name, self.buffer.as_mut_slice())?;
                     // GNU tar's escapes.

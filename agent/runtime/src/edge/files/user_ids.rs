@@ -1,22 +1,36 @@
 //! Allocates a UID for each namespace's unprivileged user. The same number is the user's GID.
 //!
-//! The durable record is the symlink `<data-dir>/users/NAMESPACE`, whose target is the ID. Several
-//! agents may share a host, so an agent also claims each ID that it uses. The claim is the symlink
-//! `/run/stoa-users/ID`, whose target is the namespace.
+//! The durable record is the symlink `<data-dir>/users/NAMESPACE`. Its target is the ID, followed by the
+//! Namespace's `metadata.uid` once a task has named that. The record of a deleted namespace becomes
+//! `NAMESPACE.ID`, so that nobody gets the files which it may have left on the host.
+//!
+//! Several agents may share a host, so an agent also claims each ID that it uses. The claim is the
+//! symlink `/run/stoa-users/ID`, whose target is the namespace.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use manifests::kinds::namespace_uid::{UID_ANNOTATION, UID_RULE, is_assignable};
+use manifests::kinds::namespace_uid::{NamespaceIdentity, UID_ANNOTATION, UID_RULE, is_assignable};
 
-use super::sync_dir;
+use super::{remove_if_present, sync_dir};
 use crate::edge::kernel::host::NAMESPACE_USER_IDS;
+
+const CLAIMS_DIR: &str = "/run/stoa-users";
+
+/// The target of the claim of an account's uid. No namespace has this name.
+const ACCOUNT: &str = ".account";
+
+/// Returns the IDs that any agent of this host has claimed.
+pub(crate) fn claimed_ids() -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir(CLAIMS_DIR).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
 
 /// An agent's UID allocator.
 #[derive(Debug)]
@@ -29,11 +43,18 @@ pub(crate) struct UserIds {
     allocating: Mutex<()>,
 }
 
+/// The target of a record.
+struct UserRecord {
+    id: u32,
+    /// The Namespace's `metadata.uid`.
+    owner: Option<String>,
+}
+
 impl UserIds {
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self {
             records: data_dir.join("users"),
-            claims: "/run/stoa-users".into(),
+            claims: CLAIMS_DIR.into(),
             etc: "/etc".into(),
             range: NAMESPACE_USER_IDS,
             allocating: Mutex::default(),
@@ -41,10 +62,15 @@ impl UserIds {
     }
 
     /// Returns a namespace's UID, allocating one if needed. The allocation is durable on return.
+    /// Without `identity`, the latest namespace of that name is meant.
     ///
     /// # Errors
     /// The records cannot be read or written, or the range is exhausted.
-    pub(crate) fn get_or_allocate(&self, namespace: &str) -> io::Result<u32> {
+    pub(crate) fn get_or_allocate(
+        &self,
+        namespace: &str,
+        identity: Option<&NamespaceIdentity>,
+    ) -> io::Result<u32> {
         if namespace.is_empty() || namespace.contains(['/', '.']) {
             return Err(io::Error::other(format!(
                 "{namespace:?} is not a valid namespace name"
@@ -54,20 +80,34 @@ impl UserIds {
             .allocating
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let record = self.records.join(namespace);
-        if let Some(id) = self.read(&record)? {
-            if self.claim(id, namespace)? {
-                return Ok(id);
+        let path = self.records.join(namespace);
+        let owner = identity.map(|identity| identity.uid.as_str());
+        if let Some(record) = self.read(&path)? {
+            // Another agent may have claimed the UID since the host booted. No process of this
+            // agent runs as that UID then, so it is safe to allocate a new one.
+            if is_current(&record, &path, identity)? && self.claim(record.id, namespace)? {
+                if record.owner.is_none() && owner.is_some() {
+                    self.write(&path, record.id, owner)?;
+                }
+                return Ok(record.id);
             }
-            // Another agent has claimed the recorded UID since the host booted. No process of this
-            // agent runs as that UID, so it is safe to allocate a new one.
-            fs::remove_file(&record)?;
+            fs::rename(&path, path.with_extension(record.id.to_string()))?;
         }
         create_private_dir(&self.records)?;
         let id = self.allocate(namespace)?;
-        symlink(id.to_string(), &record)?;
-        self.records.ancestors().take(2).try_for_each(sync_dir)?;
-        Ok(id)
+        self.write(&path, id, owner).map(|()| id)
+    }
+
+    fn write(&self, path: &Path, id: u32, owner: Option<&str>) -> io::Result<()> {
+        let target = match owner {
+            Some(owner) => format!("{id} {owner}"),
+            None => id.to_string(),
+        };
+        let draft = path.with_extension("draft");
+        remove_if_present(&draft)?;
+        symlink(target, &draft)?;
+        fs::rename(&draft, path)?;
+        self.records.ancestors().take(2).try_for_each(sync_dir)
     }
 
     /// Claims the UID that an administrator has given the namespace, and returns it.
@@ -95,15 +135,26 @@ impl UserIds {
         Err(io::Error::other(format!("the uid {id} {problem}")))
     }
 
-    fn read(&self, record: &Path) -> io::Result<Option<u32>> {
+    /// Claims the uid of a submitter's account, so that no namespace gets it. Returns false if one has it.
+    pub(crate) fn claim_account(&self, id: u32) -> io::Result<bool> {
+        self.claim(id, ACCOUNT)
+    }
+
+    fn read(&self, record: &Path) -> io::Result<Option<UserRecord>> {
         let target = match fs::read_link(record) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
             Err(e) if e.kind() == ErrorKind::PermissionDenied => return Err(e),
             target => target.ok(),
         };
-        let id = target.and_then(|target| target.to_str()?.parse().ok());
+        let parsed = target.and_then(|target| {
+            let mut words = target.to_str()?.splitn(2, ' ');
+            let id = words.next()?.parse().ok()?;
+            let owner = words.next().map(str::to_owned);
+            Some(UserRecord { id, owner })
+        });
         let damaged = || io::Error::other(format!("{} is corrupt; remove it", record.display()));
-        id.filter(|id| self.range.contains(id))
+        parsed
+            .filter(|parsed| self.range.contains(&parsed.id))
             .map(Some)
             .ok_or_else(damaged)
     }
@@ -111,7 +162,7 @@ impl UserIds {
     fn allocate(&self, namespace: &str) -> io::Result<u32> {
         let mut recorded = BTreeSet::new();
         for entry in fs::read_dir(&self.records)? {
-            recorded.extend(self.read(&entry?.path())?);
+            recorded.extend(self.read(&entry?.path())?.map(|record| record.id));
         }
         let accounts = host_accounts(&self.etc);
         let is_free = |id: &u32| {
@@ -123,7 +174,9 @@ impl UserIds {
         let offset = RandomState::new().hash_one(namespace) % u64::from(end - start);
         let first = start + u32::try_from(offset).unwrap_or(0);
         for id in (first..end).chain(start..first).filter(is_free) {
-            if self.claim(id, namespace)? {
+            // A claim under this name may be another agent's, for an earlier namespace.
+            let is_claimed = self.claims.join(id.to_string()).is_symlink();
+            if !is_claimed && self.claim(id, namespace)? {
                 return Ok(id);
             }
         }
@@ -146,6 +199,24 @@ impl UserIds {
                 e.kind(),
                 format!("cannot write {}: {e}", path.display()),
             )),
+        }
+    }
+}
+
+/// Whether the record at `path` is that of this namespace, and not of an earlier one of its name.
+fn is_current(
+    record: &UserRecord,
+    path: &Path,
+    identity: Option<&NamespaceIdentity>,
+) -> io::Result<bool> {
+    let Some(identity) = identity else {
+        return Ok(true);
+    };
+    match &record.owner {
+        Some(owner) => Ok(*owner == identity.uid),
+        // The namespace may have been recreated since 0.5.0 wrote the record.
+        None => {
+            Ok(fs::symlink_metadata(path)?.mtime() >= identity.creation_timestamp.0.as_second())
         }
     }
 }
@@ -204,7 +275,8 @@ mod tests {
         let host = tempfile::tempdir().unwrap();
         fs::write(host.path().join("passwd"), "web:x:10:11::/:\n").unwrap();
         fs::write(host.path().join("subuid"), "web:12:2\n").unwrap();
-        let id = |name, namespace| agent(host.path(), name, 10..17).get_or_allocate(namespace);
+        let id =
+            |name, namespace| agent(host.path(), name, 10..17).get_or_allocate(namespace, None);
         let all = [("a1", "a"), ("a1", "b"), ("a2", "c")];
         let ids = all.map(|(name, namespace)| id(name, namespace).unwrap());
         assert_eq!(BTreeSet::from(ids), BTreeSet::from([14, 15, 16]));
@@ -216,6 +288,29 @@ mod tests {
             all.map(|(name, namespace)| id(name, namespace).unwrap()),
             ids
         );
+    }
+
+    #[test]
+    fn a_recreated_namespace_gets_an_id_that_nobody_had() {
+        let host = tempfile::tempdir().unwrap();
+        let ids = agent(host.path(), "a1", 1..5);
+        let id = |name: &str, uid: &str, year: u32| {
+            let created = format!("{year}-01-01T00:00:00Z");
+            let identity = serde_json::json!({"uid": uid, "creationTimestamp": created});
+            ids.get_or_allocate(name, Some(&serde_json::from_value(identity).unwrap()))
+        };
+        // Both have run tasks before the upgrade, and `b` has been recreated since.
+        let [old_a, old_b] = ["a", "b"].map(|name| ids.get_or_allocate(name, None).unwrap());
+        assert_eq!(id("a", "first", 2000).unwrap(), old_a);
+        let new_b = id("b", "second", 3000).unwrap();
+
+        // Simulate a reboot, and a server whose clock is behind.
+        fs::remove_dir_all(host.path().join("run")).unwrap();
+        let new_a = id("a", "second", 2000).unwrap();
+        assert_eq!(BTreeSet::from([old_a, old_b, new_a, new_b]).len(), 4);
+        assert_eq!(id("a", "second", 2000).unwrap(), new_a);
+        assert_eq!(ids.get_or_allocate("a", None).unwrap(), new_a);
+        assert!(id("c", "first", 2000).is_err());
     }
 
     #[test]
@@ -236,19 +331,34 @@ mod tests {
     }
 
     #[test]
+    fn an_account_and_a_namespace_never_share_an_id() {
+        let host = tempfile::tempdir().unwrap();
+        let ids = agent(host.path(), "a1", 1..3);
+        assert!(ids.claim_account(1).unwrap() && ids.claim_account(1).unwrap());
+        assert_eq!(ids.get_or_allocate("a", None).unwrap(), 2);
+        assert!(!ids.claim_account(2).unwrap());
+    }
+
+    #[test]
     fn an_id_that_another_agent_took_after_a_reboot_is_replaced() {
         let host = tempfile::tempdir().unwrap();
         assert_eq!(
-            agent(host.path(), "a1", 1..2).get_or_allocate("a").unwrap(),
+            agent(host.path(), "a1", 1..2)
+                .get_or_allocate("a", None)
+                .unwrap(),
             1
         );
         fs::remove_dir_all(host.path().join("run")).unwrap();
         assert_eq!(
-            agent(host.path(), "a2", 1..2).get_or_allocate("b").unwrap(),
+            agent(host.path(), "a2", 1..2)
+                .get_or_allocate("b", None)
+                .unwrap(),
             1
         );
         assert_eq!(
-            agent(host.path(), "a1", 1..3).get_or_allocate("a").unwrap(),
+            agent(host.path(), "a1", 1..3)
+                .get_or_allocate("a", None)
+                .unwrap(),
             2
         );
     }

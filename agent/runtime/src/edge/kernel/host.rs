@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io, thread};
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use tracing::warn;
@@ -16,13 +17,25 @@ use crate::detect::{DetectedResources, parse_meminfo};
 
 /// Measures this host's resources. Anything that cannot be measured counts as absent.
 pub fn measure(data_dir: &Path) -> DetectedResources {
-    let disk =
-        rustix::fs::statvfs(data_dir).map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize));
+    let disk = statvfs(data_dir).map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize));
+    DetectedResources {
+        disk_bytes: disk,
+        ..measure_size()
+    }
+}
+
+/// Measures only the CPUs and the memory, and so waits for no disk.
+pub fn measure_size() -> DetectedResources {
     DetectedResources {
         cores: thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         memory_bytes: parse_meminfo(&fs::read_to_string("/proc/meminfo").unwrap_or_default()),
-        disk_bytes: disk,
+        disk_bytes: 0,
     }
+}
+
+/// Whether the file system of `path` is mounted `noexec`.
+pub fn is_noexec(path: &Path) -> bool {
+    statvfs(path).is_ok_and(|fs| fs.f_flag.contains(StatVfsMountFlags::NOEXEC))
 }
 
 /// Raises this process's soft file descriptor limit to the hard limit, since every run uses a
@@ -64,7 +77,7 @@ pub fn features() -> HostFeatures {
 
 /// The UID range for per-namespace users. It is the last block of IDs below 2^31, and systemd
 /// leaves that block unused. `useradd`, SSSD and `hostUsers: false` allocate lower IDs.
-pub(crate) const NAMESPACE_USER_IDS: Range<u32> = 0x7fff_0000..0x7fff_ffff;
+pub const NAMESPACE_USER_IDS: Range<u32> = 0x7fff_0000..0x7fff_ffff;
 
 fn has_user_namespaces() -> bool {
     let max = std::fs::read_to_string("/proc/sys/user/max_user_namespaces");

@@ -141,7 +141,7 @@ impl PersistentVolumes {
                 with_margin(record.bytes)
             },
             is_nosuid: is_image,
-            owner: &|owner| self.local_owner(&transfer.request.namespace, owner),
+            owner: &|owner| Ok(local_owner(owner)),
         };
         let needs_files = transfer.request.overwrite
             || self.usable_volume(&transfer.request.uid)?.awaits_import();
@@ -197,14 +197,14 @@ impl PersistentVolumes {
         renameat_with(CWD, &staged, CWD, path, flags)?;
         sync_parent(path)
     }
+}
 
-    /// Without root, all files are the agent's.
-    fn local_owner(&self, namespace: &str, (user, group): (u32, u32)) -> io::Result<(u32, u32)> {
-        if !geteuid().is_root() {
-            return Ok((geteuid().as_raw(), getegid().as_raw()));
-        }
-        let local = |id| self.data_dir.local_id(namespace, id);
-        Ok((local(user)?, local(group)?))
+/// Without root, all files are the agent's.
+fn local_owner(owner: (u32, u32)) -> (u32, u32) {
+    if geteuid().is_root() {
+        owner
+    } else {
+        (geteuid().as_raw(), getegid().as_raw())
     }
 }
 

@@ -47,6 +47,7 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
         security_context: old.security_context.clone(),
         namespace_user: old.namespace_user,
         namespace_uid: old.namespace_uid,
+        namespace_identity: old.namespace_identity.clone(),
         submitter: old.submitter.clone(),
         network: old.network.clone(),
         agent: old.agent.clone(),

@@ -111,3 +111,23 @@ fn an_annotation_without_its_record_gives_no_uid() {
     }
     assert_eq!(uids(&fixture), json!([null, null]));
 }
+
+#[test]
+fn a_host_command_names_its_namespace_once_all_servers_are_upgraded() {
+    let mut fixture = with_uid();
+    fixture.create(&task("a", &json!({}))).unwrap();
+    fixture.finish_upgrade();
+    let forged = json!({"uid": "earlier", "creationTimestamp": "1970-01-01T00:00:00Z"});
+    let forged = task("b", &json!({"namespaceIdentity": forged}));
+    fixture.create(&forged).unwrap();
+    assert_rejected(fixture.patch("", &forged), "leave it out");
+    fixture.create(&process_pod()).unwrap();
+    let deadline = object("Pod", json!({"activeDeadlineSeconds": 5}));
+    fixture.patch("", &deadline).unwrap();
+
+    let namespace = fixture.list("Namespace").remove(0);
+    let uid = namespace["metadata"]["uid"].as_str().unwrap();
+    let tasks = fixture.list("Task").into_iter();
+    let named = tasks.map(|task| task["spec"]["namespaceIdentity"]["uid"].clone());
+    assert_eq!(named.collect::<Value>(), json!([null, uid, uid]));
+}
