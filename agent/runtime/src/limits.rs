@@ -1,6 +1,7 @@
 //! Converts a task's resources to cgroup v1 and v2 settings, and detects OOM kills.
 
 mod devices;
+pub(crate) mod pid_shares;
 
 use manifests::kinds::MEMORY_UNLIMITED_BYTES;
 use manifests::resources::{CPUS, MEM, PIDS, Resources};

@@ -72,14 +72,19 @@ pub(crate) fn adopted_runs_count_and_the_limit_follows_their_eviction() {
 
 pub(crate) fn process_ids_are_limited_for_each_agent() {
     let (mut small, mut large) = (TestHost::started(), TestHost::new());
-    restart_with(&mut small, "pids=80");
     large.start_with(|options| options.cgroup_root = small.groups.name.clone().into());
-    let forks = |count: u32, then: &str| {
-        let script = format!("(for n in `seq {count}`; do sleep 100 & done){then}");
+    let forks = |then: &str| {
+        let script = format!("for n in `seq 100`; do sleep 100 & done{then}");
         json!({"spec": {"command": ["sh", "-c", script]}})
     };
-    small.cluster.put("forks", &forks(100, "; exec sleep 100"));
-    large.cluster.put("forks", &forks(100, ""));
+    // A namespace's limit keeps a new run from using up the agent's.
+    small.cluster.put("forks", &forks("; touch all; wait"));
+    small.until_state("forks", "Running");
+    let all = small.sandbox("forks", 0).join("all");
+    wait::until_true("all processes run", || all.exists());
+    restart_with(&mut small, "pids=80");
+
+    large.cluster.put("forks", &forks(""));
     large.until_state("forks", "Finished");
     assert_evicted(&small.until_state("forks", "Failed"), "pids");
     small.until_condition("PIDPressure", "True");
@@ -116,6 +121,6 @@ pub(crate) fn a_namespace_leaves_process_ids_for_another() {
     let namespace = parents.find(|parent| parent.ends_with("ns_quiet")).unwrap();
     wait::until_true("the namespace is alone again", || {
         let limit = std::fs::read_to_string(namespace.join("pids.max")).unwrap();
-        limit == "max\n" && !namespace.with_file_name("ns_default").exists()
+        limit == "45\n" && !namespace.with_file_name("ns_default").exists()
     });
 }

@@ -4,7 +4,6 @@
 //! siblings only. So a namespace's weight is the sum of its runs' weights, and its runs on revocable CPUs
 //! have a second cgroup, which is idle as a whole.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{MutexGuard, PoisonError};
 use std::{fs, io};
@@ -13,6 +12,7 @@ use tracing::debug;
 
 use super::{Cgroups, children, create_cgroup, ensure_dir};
 use crate::edge::process::usage::read_or_empty;
+use crate::limits::pid_shares::pid_shares;
 use crate::{CgroupController, CgroupLimits, CgroupVersion, RunSpec, settings};
 
 /// The prefix before the namespace in the name of its cgroup.
@@ -41,15 +41,6 @@ impl Cgroups {
             PREFIX
         };
         Some(format!("{prefix}{}", spec.namespace))
-    }
-
-    /// Creates a run's missing cgroups again, where its record has them.
-    pub fn recreate(&self, run: &[PathBuf], limits: &CgroupLimits) {
-        let mut parents = run.iter().filter_map(|cgroup| cgroup.parent());
-        let namespace = parents.find(|parent| self.is_namespace(parent));
-        if let Some(name) = run.first().and_then(|first| file_name(first)) {
-            self.prepare(name, namespace.and_then(file_name), limits);
-        }
     }
 
     /// Removes the cgroups of namespaces without runs, and updates the others.
@@ -129,25 +120,23 @@ impl Cgroups {
         parents.any(|(own, _, dir)| *own == CgroupController::Cpu && Some(dir.as_path()) == parent)
     }
 
-    /// Gives each namespace two thirds of the agent's process ids, or all if it is alone.
+    /// Divides the agent's process ids among the namespaces.
     fn limit_namespaces(&self) {
-        let Some(parent) = self.namespaces_parent() else {
+        let parent = self.namespaces_parent();
+        let Some(total) = parent.and_then(|parent| read_number(&parent.join("pids.max"))) else {
             return;
         };
         let cgroups = self.namespaces();
-        let names: BTreeSet<&str> = cgroups.iter().filter_map(|dir| namespace_of(dir)).collect();
-        let limit = match read_number(&parent.join("pids.max")) {
-            Some(all) if names.len() > 1 => (all * 2 / 3).to_string(),
-            Some(_) | None => "max".to_owned(),
-        };
-        for cgroup in &cgroups {
-            if let Err(error) = fs::write(cgroup.join("pids.max"), &limit) {
+        let usage = |cgroup: &PathBuf| read_number(&cgroup.join("pids.current")).unwrap_or(0);
+        let limits = pid_shares(total, &Vec::from_iter(cgroups.iter().map(usage)));
+        for (cgroup, limit) in cgroups.iter().zip(limits) {
+            if let Err(error) = fs::write(cgroup.join("pids.max"), limit.to_string()) {
                 debug!(%error, "cannot limit the process ids in {} yet", cgroup.display());
             }
         }
     }
 
-    fn lock_namespaces(&self) -> MutexGuard<'_, ()> {
+    pub(super) fn lock_namespaces(&self) -> MutexGuard<'_, ()> {
         self.namespaces_lock
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -228,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_limited_only_beside_another() {
+    fn the_limit_of_a_namespace_follows_the_others() {
         let root = tempfile::tempdir().unwrap();
         let cgroups = open(root.path(), CgroupVersion::V1);
         let parent = root.path().join("pids/stoa/a1");
@@ -237,17 +226,18 @@ mod tests {
         let first = start(&cgroups, "a", "u.0", true);
         assert_eq!(first[0], root.path().join("cpu/stoa/a1/u.0"));
         assert_eq!(first[2], parent.join("ns_a/u.0"));
-        assert_eq!(limit("ns_a"), "max");
+        assert_eq!(limit("ns_a"), "68");
 
+        fs::write(parent.join("ns_a/pids.current"), "68").unwrap();
         start(&cgroups, "b", "v.0", false);
-        assert_eq!(["ns_a", "ns_b"].map(limit), ["60", "60"]);
+        assert_eq!(["ns_a", "ns_b"].map(limit), ["60", "15"]);
 
         // The files of a real cgroup do not keep it from being removed.
         fs::remove_dir_all(parent.join("ns_b")).unwrap();
         fs::create_dir(parent.join("ns_b")).unwrap();
         cgroups.reconcile_namespaces();
         assert!(!parent.join("ns_b").exists());
-        assert_eq!(limit("ns_a"), "max");
+        assert_eq!(limit("ns_a"), "68");
     }
 
     #[test]
@@ -263,7 +253,7 @@ mod tests {
             ["ns_a/cpu.weight", "idle_a/cpu.idle"].map(read),
             ["200", "1"]
         );
-        assert_eq!(read("ns_a/pids.max"), "max");
+        assert_eq!(read("ns_a/pids.max"), "37");
 
         fs::remove_dir_all(&ended[0]).unwrap();
         cgroups.reconcile_namespaces();
@@ -274,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_found_and_recreated_with_and_without_a_namespace() {
+    fn runs_are_found_with_and_without_a_namespace() {
         let root = tempfile::tempdir().unwrap();
         let cgroups = open(root.path(), CgroupVersion::V2);
         let limits = CgroupLimits::default();
@@ -288,12 +278,6 @@ mod tests {
         );
         assert_eq!(cgroups.orphans(|run| run == "v.0"), nested);
         assert_eq!(cgroups.orphans(|run| run == "u.0"), flat);
-
-        fs::remove_dir_all(root.path().join("stoa/a1/ns_a")).unwrap();
-        fs::remove_dir_all(&flat[0]).unwrap();
-        for run in [nested, flat] {
-            cgroups.recreate(&run, &limits);
-            assert!(run[0].exists() && cgroups.is_current(&run));
-        }
+        assert!(cgroups.is_current(&nested) && cgroups.is_current(&flat));
     }
 }
