@@ -134,7 +134,7 @@ pub enum RunAction {
     /// the command has exited before any signal.
     Terminate(Kill),
     /// Kill every process of the run. If the run has no processes, kill its supervisor.
-    Destroy,
+    Destroy(StopReason),
     /// Send Tick at this time, in milliseconds.
     WakeAt(u64),
     /// Record on disk that the servers have the terminal status.

@@ -298,7 +298,7 @@ impl SimulatedHost {
                     let code = if network.chance(0.2) { 0 } else { 143 };
                     self.signal(id, 3_000, code, network);
                 }
-                Effect::Destroy(id) => self.signal(id, 2, 137, network),
+                Effect::Destroy(id, _) => self.signal(id, 2, 137, network),
                 _ => {}
             }
         }

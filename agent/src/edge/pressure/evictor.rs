@@ -102,10 +102,10 @@ impl RunEvictor {
 
     pub(super) async fn evict_now(&self, id: RunId, message: String) {
         self.evict(id.clone(), message, Some(0)).await;
-        // The task manager writes a record before it kills, and until then a run keeps what it has.
+        // The task manager may be busy, and until it kills, a run keeps what it has.
         let data_dir = Arc::clone(&self.data_dir);
         let kill = move || {
-            note_forced_kill(&data_dir, &id);
+            note_forced_kill(&data_dir, &id, StopReason::Evicted);
             let dir = data_dir.run(&id);
             dir.started()?
                 .map_or(Ok(()), |started| force_kill(&dir, &started))

@@ -51,7 +51,10 @@ pub(super) fn terminate(started: Started, kill: Kill) -> (RunState, Vec<RunActio
 /// Sends SIGKILL now and schedules the next attempt.
 pub(super) fn force_kill(kill: Kill, now_ms: u64) -> (Kill, Vec<RunAction>) {
     let deadline_ms = now_ms.saturating_add(KILL_RETRY_MS);
-    let actions = vec![RunAction::Destroy, RunAction::WakeAt(deadline_ms)];
+    let actions = vec![
+        RunAction::Destroy(kill.stop),
+        RunAction::WakeAt(deadline_ms),
+    ];
     (
         Kill {
             deadline_ms,

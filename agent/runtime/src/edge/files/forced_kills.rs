@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::{RunExit, RunId};
 
-/// SIGKILL does not wait for the kill record, so the supervisor may not know of it. And a shell may exit
+/// The kill record may be late or unwritable, so the supervisor may not know of SIGKILL. And a shell may exit
 /// with 0 once its child is dead.
 #[derive(Debug, Default)]
 pub struct ForcedKills(Mutex<BTreeSet<RunId>>);

@@ -12,8 +12,8 @@ use super::{cgroup, follow, freezer};
 use crate::container_spec::{ContainerRole, ProcessPlan};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::RunDir;
-use crate::edge::kernel::procs;
-use crate::{RunId, RunSpec, Started};
+use crate::edge::kernel::{clock, procs};
+use crate::{Kill, RunId, RunSpec, Started, StopReason};
 
 /// Sends SIGKILL to each of these processes.
 pub(crate) fn kill_all(pids: &[i32]) {
@@ -40,13 +40,20 @@ pub fn has_exited(dir: &RunDir, started: &Started) -> io::Result<bool> {
 
 /// Notes that the agent is about to kill a run, unless the command has ended by itself. Any later exit
 /// is the result of the kill.
-pub fn note_forced_kill(data_dir: &AgentDataDir, id: &RunId) {
+///
+/// SIGKILL does not wait for the stop signal, which writes the kill record. Without that record, an
+/// agent that restarts would take a shell's exit code 0 for the run's result. So it is written here too.
+pub fn note_forced_kill(data_dir: &AgentDataDir, id: &RunId, stop: StopReason) {
     let dir = data_dir.run(id);
     if let Ok(Some(started)) = dir.started()
         && !has_exited(&dir, &started).unwrap_or(false)
         && !have_main_containers_exited(&dir).unwrap_or(false)
     {
         data_dir.forced_kills.add(id);
+        if matches!(dir.kill_record(), Ok(None)) {
+            let deadline_ms = clock::now_ms();
+            let _this_process_remembers = dir.write_kill(&Kill { deadline_ms, stop });
+        }
     }
 }
 
@@ -314,8 +321,10 @@ mod tests {
             };
             dir.write_process_record("main", &record).unwrap();
 
-            note_forced_kill(&data_dir, &id);
+            note_forced_kill(&data_dir, &id, StopReason::Evicted);
             assert_eq!(data_dir.forced_kills.contains(&id), counts, "{name}");
+            let recorded = dir.kill_record().unwrap().map(|kill| kill.stop);
+            assert_eq!(recorded, counts.then_some(StopReason::Evicted), "{name}");
         }
     }
 
