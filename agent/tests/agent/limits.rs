@@ -94,8 +94,14 @@ pub(crate) fn the_pids_limit_stops_forks() {
     let container = host.container("main", script, json!({}));
     let spec = pod(json!({}), json!({"limits": {"pids": "4"}}));
     host.start("p", &[container], spec);
-    host.until_ended("p");
+    let status = host.until_ended("p");
     assert_eq!(host.output("p", "main"), "2\n3\n4\n");
+    // Older kernels do not say which limit it was.
+    let message = status["message"].as_str().unwrap();
+    if !message.contains("may have been refused") {
+        assert_eq!(status["reason"], "ProcessLimit", "{status}");
+        assert!(message.contains("pids limit of 4"), "{status}");
+    }
 }
 
 pub(crate) fn only_the_standard_devices_can_be_opened() {

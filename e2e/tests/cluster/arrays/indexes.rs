@@ -129,7 +129,20 @@ fn a_tenants_index_that_runs_out_of_memory_fails_alone() {
         let failed = "get job/hungry -n lab -o jsonpath={.status.failedIndexes}";
         assert_eq!(stoa(&cluster, failed).await?.trim(), "5");
         assert_eq!(stoa(&cluster, "logs hungry_6 -n lab").await?, "20417\n");
+        Box::pin(name_the_exceeded_limit(&cluster)).await?;
         cluster.finish();
         Ok(())
     });
+}
+
+/// The shared memory of a Task is gone by the time its end is recorded.
+async fn name_the_exceeded_limit(cluster: &TestCluster) -> TestResult<()> {
+    let script = "sleep 0.5; head -c 60M /dev/zero >/dev/shm/file";
+    for flags in [&["file"][..], &["files", "--array=1"]] {
+        let all = [&AS_TENANT[..], flags, &["--mem=32Mi"]].concat();
+        run(cluster, &all, script).await?;
+        let why = stoa(cluster, &format!("why {} -n lab", flags[0])).await?;
+        assert!(why.contains("files in a tmpfs"), "{why}");
+    }
+    Ok(())
 }

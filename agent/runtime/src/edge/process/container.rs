@@ -1,5 +1,6 @@
 //! The supervisor's state for one container (process) of a run.
 
+use std::fs::File;
 use std::io::{self, ErrorKind, PipeReader, Read};
 use std::mem;
 
@@ -12,7 +13,7 @@ use crate::container_spec::{ProcessPlan, ProcessRecord};
 use crate::edge::kernel::signals;
 use crate::program::{NOT_EXECUTABLE, NOT_FOUND};
 use crate::script::ScriptRequest;
-use crate::{ExitCause, OomScope};
+use crate::{ExitCause, IsolationStep, OomScope};
 
 /// One container of a run, across restarts.
 #[derive(Debug)]
@@ -45,6 +46,9 @@ pub(super) struct ContainerProcess {
     pub(super) start_error: Option<String>,
     /// How the command has exited, while its children still use the grace period.
     pub(super) deferred_exit: Option<ProcessExit>,
+    /// Its mount and IPC namespaces. They keep its shared memory after its exit, so that the cgroup
+    /// still shows whether that has caused an OOM kill.
+    pub(super) namespaces: Vec<File>,
 }
 
 /// The kind of a lifecycle hook.
@@ -141,6 +145,17 @@ impl ContainerProcess {
             hook: None,
             start_error: None,
             deferred_exit: None,
+            namespaces: Vec::new(),
+        }
+    }
+
+    /// Call it once the process is isolated. One that has exited by then has no namespaces.
+    pub(super) fn hold_namespaces(&mut self, plan: &ProcessPlan) {
+        let has_mounts = |step: &IsolationStep| matches!(step, IsolationStep::Root(_));
+        if plan.steps.iter().any(has_mounts) {
+            let pid = self.pid.as_raw_pid();
+            let open = |kind| File::open(format!("/proc/{pid}/ns/{kind}")).ok();
+            self.namespaces = ["mnt", "ipc"].into_iter().filter_map(open).collect();
         }
     }
 

@@ -28,7 +28,7 @@ pub(super) use self::results::SYNC_FAILED_CODE;
 pub use self::results::sync_result_files;
 pub(super) use self::script::{SupervisedScript, send_time_limit_signal};
 use self::stdio::{ContainerStdio, StdioOverride};
-use super::cgroup::{ForkWatch, OomWatch};
+use super::cgroup::{ForkWatch, OomWatch, SessionWatch};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
 use super::launch::{LaunchStage, LaunchStdio};
@@ -90,8 +90,11 @@ pub(super) struct SupervisedRun<'a> {
     pub(super) oom_watch: Option<OomWatch>,
     /// Whether a container has had an OOM kill that a success of the run would hide.
     pub(super) has_oom_kill: bool,
+    /// The shared memory of the last container that had much of it at an OOM kill.
+    pub(super) shared_bytes: Option<u64>,
     pub(super) fork_watch: ForkWatch,
     pub(super) meter: RunMeter,
+    sessions: SessionWatch,
     /// What the children that have been reaped have used.
     pub(super) reaped: ProcessUsage,
     /// Whether a stop from outside began before the run had its result.
@@ -190,8 +193,10 @@ impl<'a> SupervisedRun<'a> {
             oom_watch_at_ms: needs_oom_watch.then(|| clock::now_ms() + OOM_WATCH_DELAY_MS),
             oom_watch: None,
             has_oom_kill: false,
+            shared_bytes: None,
             fork_watch: ForkWatch::start(&spec.cgroups),
             meter: RunMeter::new(clock::now_ms()),
+            sessions: SessionWatch::start(),
             reaped: ProcessUsage::default(),
             was_stopped: false,
             script: SupervisedScript::open(dir, spec)?,
@@ -288,6 +293,7 @@ impl<'a> SupervisedRun<'a> {
         };
         let Some(pid) = child else {
             return Ok(Some(LaunchStage {
+                dir: self.dir.clone(),
                 stdio,
                 plan: container.plan.clone(),
                 single_threaded: self.single_threaded,
@@ -356,7 +362,13 @@ impl<'a> SupervisedRun<'a> {
             self.reap()?;
         }
         self.check_deferred_exits();
-        self.meter.sample_if_due(&self.spec.cgroups);
+        if self.meter.sample_if_due(&self.spec.cgroups) {
+            let containers = self.containers.iter();
+            self.sessions.check(containers.filter_map(|container| {
+                let process = container.process.as_ref()?;
+                Some((process.pid.as_raw_pid(), &container.plan))
+            }));
+        }
         let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms());
         // The agent announces a freeze with SIGCHLD.
         if has_sigchld || is_due(self.freeze_check_at_ms) {
@@ -385,13 +397,15 @@ impl<'a> SupervisedRun<'a> {
 
     /// Checks whether a process has executed its command or reported a launch error.
     fn check_launch(&mut self, index: usize) {
-        let Some(process) = &mut self.containers[index].process else {
+        let container = &mut self.containers[index];
+        let Some(process) = &mut container.process else {
             return;
         };
         if !process.poll_launch() {
             return;
         }
         if process.message.is_empty() {
+            process.hold_namespaces(&container.plan);
             if let Err(e) = self.on_started(index) {
                 // Kill the container: without a record of its start, the agent could not find the
                 // command to stop it.

@@ -30,7 +30,7 @@ use crate::edge::kernel::raw::{self, ChildWait};
 use crate::edge::kernel::signals::{self, SupervisorSignals};
 use crate::edge::kernel::{clock, procs, readonly_exe};
 use crate::script::ScriptRequest;
-use crate::{ExitCause, OomScope, RunExit, RunSpec, Started, StopReason};
+use crate::{ExitCause, ForkRefusal, OomScope, RunExit, RunSpec, Started, StopReason};
 
 /// Exit code if another supervisor has claimed the run.
 const EXIT_ALREADY_CLAIMED: u8 = 75;
@@ -204,7 +204,10 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         memory.and_then(cgroup::peak_memory_bytes),
         oom == Some(OomScope::Limit),
     );
-    let fork_refusal = process_set.fork_watch.refusal();
+    let shared_memory_bytes = process_set
+        .shared_bytes
+        .or_else(|| cgroup::shared_bytes_after_oom(oom.and(memory)?));
+    let fork_refusal = fork_refusal(&mut process_set);
     cgroup::destroy(groups);
     // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
     // slightly later than it reaches the command.
@@ -256,10 +259,20 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         peak_memory_bytes: usage.known_peak_bytes(),
         cpu_us: started_us.map(|_| usage.cpu_us),
         fork_refusal,
+        shared_memory_bytes,
         ..RunExit::new(cause, started_us, clock::now_us())
     };
     end.lost_output_bytes = NonZeroU64::new(process_set.pump.finish());
     Ok(end)
+}
+
+fn fork_refusal(run: &mut SupervisedRun<'_>) -> Option<ForkRefusal> {
+    let last = run.lifecycle.deciding_process();
+    let termination = last.and_then(|index| run.containers.get(index)?.termination.as_ref());
+    if termination.is_some_and(ContainerTermination::is_success) {
+        run.fork_watch.forget_failure();
+    }
+    run.fork_watch.refusal()
 }
 
 /// Kills processes until this process has no descendants left. Returns what they have used.

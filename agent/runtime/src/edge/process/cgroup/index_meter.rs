@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::{ForkWatch, OomWatch, memory_cgroup, oom_cause};
+use super::{ForkWatch, OomWatch, memory_cgroup, oom_cause, shared_bytes_after_oom};
 use crate::edge::process::usage::{field, read_or_empty};
 use crate::{ForkRefusal, OomScope, RunSpec};
 
@@ -28,6 +28,8 @@ pub(in crate::edge::process) struct IndexMeter {
 pub(in crate::edge::process) struct IndexMeasurement {
     pub(in crate::edge::process) oom: Option<OomScope>,
     pub(in crate::edge::process) fork_refusal: Option<ForkRefusal>,
+    /// The shared memory, if much of it has contributed to the OOM kill.
+    pub(in crate::edge::process) shared_bytes: Option<u64>,
     /// The most memory that the pilot has used so far, with its page cache.
     pub(in crate::edge::process) cgroup_peak_bytes: Option<u64>,
     /// Whether the cgroups can take no further index.
@@ -72,6 +74,13 @@ impl IndexMeter {
         }
         measurement
     }
+
+    /// Whether the memory that indexes have left would hinder the next one.
+    pub(in crate::edge::process) fn has_leftovers(&self) -> bool {
+        self.memory
+            .as_ref()
+            .is_some_and(MemoryCounters::has_leftovers)
+    }
 }
 
 impl MemoryCounters {
@@ -92,7 +101,9 @@ impl MemoryCounters {
 
     fn measure(&self) -> IndexMeasurement {
         let events = self.events.as_ref().map(read_text).unwrap_or_default();
-        let oom = if field(&events, "oom_kill").unwrap_or(0) > 0 {
+        // The open files are those of a cgroup that was removed before this index, and created again.
+        let is_replaced = self.events.is_some() && events.is_empty();
+        let oom = if is_replaced || field(&events, "oom_kill").unwrap_or(0) > 0 {
             oom_cause(&self.cgroup, self.oom_watch.as_ref())
         } else {
             None
@@ -100,8 +111,9 @@ impl MemoryCounters {
         IndexMeasurement {
             oom,
             fork_refusal: None,
+            shared_bytes: oom.and_then(|_| shared_bytes_after_oom(&self.cgroup)),
             cgroup_peak_bytes: self.peak.as_ref().map(read_number),
-            is_spent: oom.is_some() || self.has_leftovers(),
+            is_spent: is_replaced || oom.is_some(),
         }
     }
 
@@ -151,15 +163,17 @@ mod tests {
         };
         spec.limits.memory_bytes = Some(1_000);
         let meter = IndexMeter::start(&spec);
-        assert!(!meter.measure().is_spent);
+        assert!(!meter.measure().is_spent && !meter.has_leftovers());
 
         write("memory.stat", "file 900\nshmem 500\n");
-        let filled = meter.measure();
-        assert!(filled.is_spent && filled.oom.is_none());
+        assert!(meter.has_leftovers() && meter.measure().shared_bytes.is_none());
 
-        write("memory.stat", "file 900\nshmem 0\n");
         write("memory.events", "oom 1\noom_kill 1\n");
         let killed = meter.measure();
         assert!(killed.is_spent && killed.oom == Some(OomScope::Limit));
+        assert_eq!(killed.shared_bytes, Some(500));
+
+        write("memory.peak", "9000\n");
+        assert_eq!(meter.measure().shared_bytes, None);
     }
 }

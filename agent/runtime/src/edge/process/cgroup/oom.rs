@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::oom_watch::OomWatch;
 use crate::edge::kernel::raw;
+use crate::edge::process::usage::{field, read_or_empty};
 use crate::{OomScope, oom_scope};
 
 /// The size of the batches in which the kernel charges memory. The peak usage of a cgroup that
@@ -45,6 +46,18 @@ pub(crate) fn peak_memory_bytes(cgroup: &Path) -> Option<u64> {
     let read = |file: &str| fs::read_to_string(cgroup.join(file)).ok();
     let text = read("memory.peak").or_else(|| read("memory.max_usage_in_bytes"))?;
     text.trim().parse().ok().filter(|bytes| *bytes > 0)
+}
+
+/// Returns the cgroup's shared memory and files in a tmpfs, if it has had an OOM kill, and they are at
+/// least a quarter of its peak.
+pub(crate) fn shared_bytes_after_oom(cgroup: &Path) -> Option<u64> {
+    if oom_kills(cgroup) == 0 {
+        return None;
+    }
+    let stat = read_or_empty(&cgroup.join("memory.stat"));
+    // On cgroup v1, only the `total_` values include child cgroups.
+    let bytes = field(&stat, "total_shmem").or_else(|| field(&stat, "shmem"))?;
+    (bytes > peak_memory_bytes(cgroup).unwrap_or(0) / 4).then_some(bytes)
 }
 
 /// Returns the number of OOM kills in the cgroup.

@@ -11,8 +11,8 @@ use crate::container_spec::ContainerRole;
 use crate::edge::kernel::clock;
 use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
-use crate::edge::process::kill;
 use crate::edge::process::supervise::log_run_error;
+use crate::edge::process::{cgroup, kill};
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
@@ -34,6 +34,12 @@ impl SupervisedRun<'_> {
             // Kill leftover processes, which could hold a port that the restarted container needs.
             // In a PID namespace, the kernel kills them instead.
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
+        }
+        if !process.namespaces.is_empty() {
+            let cgroups = container.plan.cgroups();
+            let shared = cgroup::memory_cgroup(&cgroups).and_then(cgroup::shared_bytes_after_oom);
+            self.shared_bytes = shared.or(self.shared_bytes);
+            process.namespaces.clear();
         }
         let mut termination = process.termination(status);
         if container.plan.script.is_some()
@@ -62,14 +68,14 @@ impl SupervisedRun<'_> {
 
     /// Records a container's termination and passes it to the state machine.
     pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
+        let stdio = &mut self.directed.containers[index].stdio;
+        mem::replace(stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
         let synced = termination.is_success().then(|| self.sync_results(index));
         let sync_error = synced.and_then(Result::err);
         let termination = match sync_error {
             Some(_) => ContainerTermination::Terminated(ProcessExit::Exited(SYNC_FAILED_CODE)),
             None => termination,
         };
-        let stdio = &mut self.directed.containers[index].stdio;
-        mem::replace(stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
         self.mark_log_end(index);
         let container = &mut self.containers[index];
         container.record.running = None;
@@ -77,10 +83,13 @@ impl SupervisedRun<'_> {
         container.record.refused = termination.start_error().map(str::to_owned);
         if self.has_plans {
             // As with an OOM kill, a restart makes up for a failure.
-            if container.plan.limits.is_some()
-                && hides_oom_kill(self.lifecycle.role(index), &termination)
-            {
-                self.fork_watch.add_container(&container.plan.cgroups());
+            if container.plan.limits.is_some() {
+                let cgroups = container.plan.cgroups();
+                if hides_oom_kill(self.lifecycle.role(index), &termination) {
+                    self.fork_watch.add_container(&cgroups);
+                } else {
+                    self.fork_watch.note_failure(&cgroups);
+                }
             }
             let is_oom = container.release_cgroups(&mut self.oom_kills, self.oom_watch.as_ref());
             container.record.out_of_memory = is_oom;
