@@ -111,6 +111,12 @@ pub enum IsolationStep {
     /// Enters a user namespace in which this user and group have changed places with root. Under an
     /// agent without root, they then stand for the agent's user.
     SwapWithRoot(ProcessIdentity),
+    /// Enters a user namespace that has the host's IDs. The kernel then lets no process outside it
+    /// read this one's memory or variables, even with the same uid.
+    PrivateUsers {
+        /// The uid of the namespace's user, which the process is about to get.
+        id: u32,
+    },
     /// Changes user, or drops capabilities.
     Identity(ProcessIdentity),
     /// Switches to the unprivileged user of the task's Kubernetes namespace, with no supplementary
@@ -119,6 +125,9 @@ pub enum IsolationStep {
     NamespaceUser {
         /// The user's uid, which is also its gid.
         id: u32,
+        /// The supplementary groups that its devices need.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        groups: Vec<u32>,
     },
     /// Like [`IsolationStep::NamespaceUser`], for the account of the task's submitter and its groups.
     Account(HostAccount),
@@ -283,7 +292,9 @@ impl IsolationStep {
             | Self::Network { .. }
             | Self::Sysctl { .. }
             | Self::Hostname { .. } => unless(features.mounts, MOUNTS_UNSUPPORTED),
-            Self::Users => unless(features.user_namespaces, USER_NAMESPACES_UNSUPPORTED),
+            Self::Users | Self::PrivateUsers { .. } => {
+                unless(features.user_namespaces, USER_NAMESPACES_UNSUPPORTED)
+            }
             Self::Identity(_) => unless(features.users, USERS_UNSUPPORTED),
             Self::NamespaceUser { .. } | Self::Account(_) => {
                 unless(features.has_namespace_users(), NAMESPACE_USER_UNSUPPORTED)
@@ -319,6 +330,7 @@ impl IsolationStep {
             | Self::Umask { .. }
             | Self::Descriptors
             | Self::Users
+            | Self::PrivateUsers { .. }
             | Self::NestedUser(_)
             | Self::SwapWithRoot(_)
             | Self::Identity(_)
@@ -358,6 +370,7 @@ impl IsolationStep {
             | Self::AppArmor { .. }
             | Self::Root(_)
             | Self::Users
+            | Self::PrivateUsers { .. }
             | Self::NestedUser(_)
             | Self::SwapWithRoot(_)
             | Self::Identity(_)
@@ -395,10 +408,11 @@ impl fmt::Display for IsolationStep {
             Self::AppArmor { profile } => write!(f, "the AppArmor profile {profile:?}"),
             Self::Root(tree) => write!(f, "{tree}"),
             Self::Users => write!(f, "users of its own"),
+            Self::PrivateUsers { .. } => write!(f, "a user namespace that hides its variables"),
             Self::NestedUser(identity)
             | Self::SwapWithRoot(identity)
             | Self::Identity(identity) => write!(f, "{identity}"),
-            Self::NamespaceUser { id } => write!(f, "the user of its namespace ({id})"),
+            Self::NamespaceUser { id, .. } => write!(f, "the user of its namespace ({id})"),
             Self::Account(account) => write!(f, "the account of its submitter ({})", account.uid),
             Self::DenyDevices { .. } => write!(f, "no access to the GPUs of others"),
             Self::NoNewPrivileges => write!(f, "no new privileges"),

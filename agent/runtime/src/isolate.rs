@@ -14,6 +14,7 @@ mod namespace_user;
 mod pilot;
 mod pod;
 mod pod_lifecycle;
+mod private_dirs;
 mod privileges;
 mod profile;
 mod script;
@@ -135,6 +136,8 @@ impl PlanContext<'_> {
         if self.is_kept_from_gpus(&privileges) {
             gpus::hide(self.spec, self.prepared, &mut env);
         }
+        let sees_all_gpus = self.sees_all_gpus(&privileges, features);
+        gpus::number_for_cuda(&self.prepared.nvidia_cards, sees_all_gpus, &mut env);
         let working_dir = self.working_dir();
         let steps = self.steps(&mut privileges, &working_dir, features)?;
         let mut command = self.command(&env)?;
@@ -211,12 +214,19 @@ impl PlanContext<'_> {
         steps.extend(self.pod.own_users.then_some(IsolationStep::Users));
         steps.extend(self.nested_user(privileges, features)?);
         steps.extend(self.keep_user_id(privileges, features));
+        steps.extend(self.private_users(features));
         steps.extend(privileges.steps());
         confine::check_supported(&steps, features).map(|()| steps)
     }
 
     const fn is_kept_from_gpus(&self, privileges: &ContainerPrivileges) -> bool {
         self.image.is_none() && !privileges.privileged
+    }
+
+    /// Whether the process can also open the cards that it was not given.
+    fn sees_all_gpus(&self, privileges: &ContainerPrivileges, features: &HostFeatures) -> bool {
+        let is_denied_others = features.has_host_users() && !self.spec.host_gpus.is_empty();
+        privileges.privileged || (self.image.is_none() && !is_denied_others)
     }
 
     fn hooks(&self) -> Result<LifecycleHooks, String> {

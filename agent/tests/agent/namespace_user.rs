@@ -1,16 +1,25 @@
 //! Commands without an image that run as the unprivileged user of their namespace.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::process::Command;
 
+use runtime::pilot::IndexRunId;
 use serde_json::{Value, json};
 
 use super::supervisor::SUPERVISOR;
 use super::test_host::TestHost;
 
 /// All of them need root and mounts.
-pub(crate) const TESTS: [(&str, fn()); 5] = [
+pub(crate) const TESTS: [(&str, fn()); 7] = [
+    (
+        "namespace_user::temporary_files_belong_to_one_run",
+        temporary_files_belong_to_one_run,
+    ),
+    (
+        "namespace_user::an_index_finds_nothing_of_the_one_before",
+        an_index_finds_nothing_of_the_one_before,
+    ),
     (
         "namespace_user::every_process_is_unprivileged",
         every_process_is_unprivileged,
@@ -174,4 +183,70 @@ fn the_working_directory_is_entered_without_privileges() {
     fs::remove_dir(&work).unwrap();
     symlink(&inner, &work).unwrap();
     assert_eq!(exec(&host, "u", "echo in"), "");
+}
+
+fn temporary_files_belong_to_one_run() {
+    let host = TestHost::started();
+    let [work, shared, other] = [(); 3].map(|()| tempfile::tempdir_in("/tmp").unwrap());
+    fs::set_permissions(work.path(), Permissions::from_mode(0o777)).unwrap();
+    chown(shared.path(), Some(54_322), None).unwrap();
+    let link = other.path().with_extension("link");
+    symlink(work.path(), &link).unwrap();
+
+    let name = host.groups.name.clone();
+    let files = format!("/tmp/{name}.x /var/tmp/{name}.x /dev/shm/{name}.x");
+    let write = format!("touch {files}; ipcmk -Q >/dev/null");
+    let count = format!("ls {files} 2>/dev/null | wc -l; tail -n +2 /proc/sysvipc/msg | wc -l");
+    let script = format!("{write}; sleep 1000");
+    put(&host, "plain", "default", &script, json!({}));
+    host.until_state("plain", "Running");
+    super::wait::until_true("exec sees them", || {
+        exec(&host, "plain", &count) == "3\n1\n"
+    });
+    assert!(files.split(' ').all(|file| fs::metadata(file).is_err()));
+
+    let init =
+        json!([{"name": "init", "command": ["sh", "-ec", format!("({count}) >seen; {write}")]}]);
+    let script = format!(
+        "cat seen; {count}; touch {}/result; test ! -e {}",
+        shared.path().display(),
+        other.path().display()
+    );
+    let spec = json!({"initContainers": init, "namespaceUid": 54_322});
+    put(&host, "several", "default", &script, spec);
+    assert_eq!(output(&host, "several"), "0\n0\n3\n1\n");
+    assert!(shared.path().join("result").exists());
+
+    for (name, dir, state) in [("in", work.path(), "Finished"), ("via", &link, "Failed")] {
+        let spec = json!({"workingDir": dir});
+        put(&host, name, "default", "touch result", spec);
+        host.until_state(name, state);
+    }
+    fs::remove_file(link).unwrap();
+    assert!(work.path().join("result").exists());
+
+    let layers = host.records("plain").writable_layers();
+    assert!(layers.join(format!("TMP/{name}.x")).exists());
+    host.cluster
+        .put("plain", &json!({"spec": {"killed": true}}));
+    host.until_state("plain", "Killed");
+    super::wait::until_true("the files are removed", || !layers.exists());
+}
+
+fn an_index_finds_nothing_of_the_one_before() {
+    let host = TestHost::started();
+    // The pilot cannot remove the third index's semaphore, and so starts no fourth.
+    let script = "(find /tmp /var/tmp /dev/shm -name 'left*'; echo clean) >seen; \
+                  for dir in /tmp /var/tmp /dev/shm; do mkdir -p $dir/left/a; ln -s $HOME $dir/left-link; done; \
+                  [ $JOB_COMPLETION_INDEX != 3 ] || ipcmk -S 1";
+    let ranges = json!([{"serial": 1, "indexes": "1-4"}]);
+    let pilot =
+        json!({"job": "j", "jobUid": "u", "ranges": ranges, "lastSerial": 1, "isEnding": true});
+    put(&host, "p", "default", script, json!({"pilot": pilot}));
+    host.until_state("p", "Finished");
+    let seen = [1, 2, 3, 4].map(|index| {
+        let files = host.records("p").index_files(IndexRunId { index, run: 0 });
+        fs::read_to_string(files.join("seen")).unwrap_or_default()
+    });
+    assert_eq!(seen, ["clean\n", "clean\n", "clean\n", ""]);
 }

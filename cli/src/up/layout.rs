@@ -1,8 +1,10 @@
 //! The files in the data directory of `stoa up`.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown, lchown};
+use std::os::unix::fs::{
+    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,7 +37,12 @@ impl UpDataDir {
             root: root.to_owned(),
         };
         let create = || {
-            fs::create_dir_all(given.logs())?;
+            fs::create_dir_all(root)?;
+            // The logs name every tenant's objects, and tenants' commands run on this host.
+            let mut logs = DirBuilder::new();
+            logs.recursive(true).mode(0o700).create(given.logs())?;
+            // 0.5.0 has left the directory open. Another user's is refused later, with the remedy.
+            let _is_not_own = fs::set_permissions(given.logs(), fs::Permissions::from_mode(0o700));
             let root = root.canonicalize()?;
             ownership::share_directory(&root)?;
             io::Result::Ok(Self { root })

@@ -13,6 +13,7 @@ mod bills;
 mod claims;
 mod console;
 mod histories;
+mod host_search;
 mod mesos;
 mod network;
 mod pools;

@@ -126,6 +126,10 @@ pub enum MountSource {
         /// The size limit of the tmpfs, in bytes.
         bytes: u64,
     },
+    /// An empty tmpfs in which every user may create files. The cgroups limit its size.
+    SharedMemory,
+    /// The POSIX message queues of the process's IPC namespace, if the path exists.
+    MessageQueues,
     /// Adds the files of a directory to those at the path, if that exists. The result is read-only.
     Overlay {
         /// The directory, as a path in the process's root file system.
@@ -196,6 +200,13 @@ pub struct BindMount {
     /// Whether a container with an image gets a writable copy of the file instead.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub copied: bool,
+    /// Whether to skip the mount unless the host path is a directory itself. A symlink could lead
+    /// through directories that only root may enter.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_directory: bool,
+    /// Whether a pilot removes what an index has left there.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_temporary: bool,
 }
 
 impl BindMount {

@@ -78,8 +78,8 @@ impl PlanContext<'_> {
                 || proc.is_some();
             let is_plain =
                 volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
-            let mut mounts: Vec<RootfsMount> =
-                proc.into_iter().chain(self.mask_data_dir()).collect();
+            let mut mounts = self.private_dirs(working_dir, privileges.read_only)?;
+            mounts.extend(proc.into_iter().chain(self.mask_data_dir()));
             mounts.extend(self.script_mounts());
             let volumes = self.uncover_sandbox(&mut mounts, volumes);
             mounts.extend(files.into_iter().chain(volumes));

@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
+use super::PlanContext;
 use super::files::{mask_except_sandbox, mount};
+use super::private_dirs::SharedMemory;
 use crate::confine;
 use crate::confine::rootfs::{BindMount, MountSource, MountTree, RootfsMount};
-use crate::confine::{HostFeatures, IsolationStep};
-use crate::container_spec::PreparedResources;
+use crate::confine::{HostFeatures, IsolationStep, UnsharedNamespace};
+use crate::container_spec::{PreparedResources, SHM_VOLUME};
 use crate::spec::{NamespaceUser, RunSpec};
 
 /// Returns the isolation steps for a plain command.
@@ -27,14 +29,17 @@ pub fn command_steps(
         if !features.has_namespace_users() {
             return Err(confine::NAMESPACE_USER_UNSUPPORTED.to_owned());
         }
-        let tree = MountTree {
-            mounts: mounts(user, &spec.sandbox),
-            ..MountTree::default()
-        };
+        let mut tree = MountTree::default();
+        if let Some(dirs) = &user.private_dirs {
+            let of = vec![UnsharedNamespace::Ipc];
+            steps.push(IsolationStep::Namespaces { of });
+            tree.mounts = dirs.mounts(SharedMemory::Own, Path::new(""), false);
+        }
+        tree.mounts.extend(mounts(user, &spec.sandbox));
         steps.extend([
             IsolationStep::Descriptors,
             IsolationStep::Root(tree),
-            step(user)?,
+            step(user, &[])?,
             IsolationStep::NoNewPrivileges,
         ]);
     } else {
@@ -45,14 +50,19 @@ pub fn command_steps(
 }
 
 /// The step that drops all privileges.
-pub(super) fn step(user: &NamespaceUser) -> Result<IsolationStep, String> {
+pub(super) fn step(user: &NamespaceUser, device_groups: &[u32]) -> Result<IsolationStep, String> {
     if let Some(account) = &user.account {
-        return Ok(IsolationStep::Account(account.clone()));
+        let mut account = account.clone();
+        account.groups.extend(device_groups);
+        return Ok(IsolationStep::Account(account));
     }
     let id = user
         .id
         .ok_or("the agent has allocated no user for the namespace")?;
-    Ok(IsolationStep::NamespaceUser { id })
+    Ok(IsolationStep::NamespaceUser {
+        id,
+        groups: device_groups.to_vec(),
+    })
 }
 
 /// Returns the mounts that restrict this user's view of the host. They hide the agent's files and
@@ -70,6 +80,52 @@ pub(super) fn mounts(user: &NamespaceUser, sandbox: &Path) -> Vec<RootfsMount> {
     mounts.push(mount("/proc", MountSource::ProcHidePid));
     mounts.extend(accounts);
     mounts
+}
+
+impl PlanContext<'_> {
+    /// Returns the mounts of the run's own `/tmp`, `/dev/shm` and the like, if it has them.
+    pub(super) fn private_dirs(
+        &self,
+        working_dir: &Path,
+        read_only: bool,
+    ) -> Result<Vec<RootfsMount>, String> {
+        let user = self.namespace_user();
+        let Some(dirs) = user.and_then(|user| user.private_dirs.as_ref()) else {
+            return Ok(Vec::new());
+        };
+        // Its submitter expects the results in the host's directory.
+        if self.pod.script().is_some() && dirs.replaces(working_dir) {
+            return Err(format!(
+                "the job has its own {}, so its results there would be lost; submit it from a directory below that, or with --sandbox",
+                working_dir.display()
+            ));
+        }
+
+        let shared_memory = match self.prepared.volumes.get(SHM_VOLUME) {
+            _ if !self.has_own_ipc() => SharedMemory::Host,
+            Some(path) => SharedMemory::Volume(path),
+            None => SharedMemory::Own,
+        };
+        // The sandbox has a mount of its own.
+        let outside = if working_dir.starts_with(&self.spec.sandbox) {
+            Path::new("")
+        } else {
+            working_dir
+        };
+        Ok(dirs.mounts(shared_memory, outside, read_only))
+    }
+
+    /// Returns the step that hides a submitter's variables from the other commands of the same uid.
+    pub(super) fn private_users(&self, features: &HostFeatures) -> Option<IsolationStep> {
+        let user = self.namespace_user()?;
+        // The supervisor of a Pod that 0.5.0 has started does not know the step.
+        user.private_dirs.as_ref()?;
+        let submission = self.pod.submission_of(&self.container.spec.name)?;
+        // Each colleague has a uid of her own.
+        let id = user.id?;
+        (submission.variables.is_some() && features.user_namespaces)
+            .then_some(IsolationStep::PrivateUsers { id })
+    }
 }
 
 #[cfg(test)]

@@ -92,8 +92,15 @@ impl PlanContext<'_> {
 
     /// Whether the container has the run's IPC namespace instead of the host's.
     pub(super) fn has_own_ipc(&self) -> bool {
-        let by_default =
-            self.image.is_some() && self.pod_settings().is_none_or(|pod| !pod.host_ipc);
+        let wants_own = self.pod_settings().is_none_or(|pod| !pod.host_ipc);
+        // Without an image, the servers require no permission for a Mesos task's `hostIPC`.
+        if self
+            .namespace_user()
+            .is_some_and(|user| user.private_dirs.is_some())
+        {
+            return wants_own;
+        }
+        let by_default = self.image.is_some() && wants_own;
         self.mesos_host_ipc()
             .map_or(by_default, |is_shared| !is_shared)
     }

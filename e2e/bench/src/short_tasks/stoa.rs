@@ -113,7 +113,8 @@ async fn create_tenant(cluster: &TestCluster, work: &Work, flags: &[&str]) -> Te
     cluster.stoa(&[&create, flags].concat()).await?.ok()?;
     let run = [&AS_TENANT[..], &["run", "--", "true"]].concat();
     cluster.stoa(&run).await?.ok()?;
-    fs::set_permissions(work.directory(), Permissions::from_mode(0o777))?;
+    // Of the host's /tmp, a tenant sees only the directories of its uid.
+    std::os::unix::fs::chown(work.directory(), Some(20_417), None)?;
     Ok(fs::set_permissions(
         work.journal(),
         Permissions::from_mode(0o666),

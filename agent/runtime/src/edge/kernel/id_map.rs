@@ -87,6 +87,12 @@ pub(super) fn count(file: &str) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
+/// Returns the `uid_map` or `gid_map` of a nested namespace in which every ID stays what it is.
+pub(super) fn unchanged(file: &str) -> String {
+    let line = |IdExtent { inside, count, .. }| format!("{inside} {inside} {count}\n");
+    read(file).into_iter().map(line).collect()
+}
+
 fn users() -> &'static [IdExtent] {
     static MAP: OnceLock<Vec<IdExtent>> = OnceLock::new();
     MAP.get_or_init(|| read("uid_map"))

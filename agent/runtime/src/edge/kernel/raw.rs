@@ -187,6 +187,19 @@ pub(crate) fn set_cloexec_on_all() -> io::Result<()> {
     check_result(result)
 }
 
+/// Gives this process a new, empty session keyring.
+pub(crate) fn join_new_keyring() -> io::Result<()> {
+    // SAFETY: the only pointer is null, which asks for an anonymous keyring.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_keyctl,
+            libc::KEYCTL_JOIN_SESSION_KEYRING,
+            std::ptr::null::<libc::c_char>(),
+        )
+    };
+    check_result(result)
+}
+
 /// Restores the default action of a signal with a raw syscall. The C library refuses to do this for
 /// the real-time signals that it reserves, although its own `posix_spawn` leaves those signals
 /// ignored.

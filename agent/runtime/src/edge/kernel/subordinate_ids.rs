@@ -83,11 +83,18 @@ pub(crate) fn map_one(process: &str, inside: (u32, u32), outside: (u32, u32)) ->
 /// Moves root of a namespace with the maps of [`SubordinateIds::write_maps`] into a namespace of its
 /// own, in which `uid` and `gid` have changed places with 0.
 pub(crate) fn enter_swapped(uid: u32, gid: u32) -> io::Result<()> {
+    let maps = [("uid_map", uid), ("gid_map", gid)];
+    enter_mapped(maps.map(|(file, id)| (file, swapped_map(id, id_map::count(file)))))
+}
+
+/// Moves root into a namespace of its own, in which every ID stays what it is.
+pub(crate) fn enter_unchanged() -> io::Result<()> {
+    enter_mapped(["uid_map", "gid_map"].map(|file| (file, id_map::unchanged(file))))
+}
+
+fn enter_mapped(maps: [(&str, String); 2]) -> io::Result<()> {
     let own = fs::read_link("/proc/self")?;
-    let maps = [("uid_map", uid), ("gid_map", gid)].map(|(file, id)| {
-        let path = format!("/proc/{}/{file}", own.display());
-        (path, swapped_map(id, id_map::count(file)))
-    });
+    let maps = maps.map(|(file, map)| (format!("/proc/{}/{file}", own.display()), map));
     let (mut is_unshared, unshared) = io::pipe()?;
     // Only a process that stays in the outer namespace may write more than one ID.
     let Some(child) = SingleThreaded::check()?.fork()? else {

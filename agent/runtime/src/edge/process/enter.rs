@@ -116,13 +116,17 @@ impl ContainerExec {
         }
         // The user namespace is joined last, by a step of the plan, because the earlier steps need
         // root on the host.
-        let has_users = self.plan.steps.contains(&IsolationStep::Users);
-        let users = has_users
-            .then(|| UserNamespace::of_process(pid))
-            .transpose()?;
+        let is_private = |step: &IsolationStep| matches!(step, IsolationStep::PrivateUsers { .. });
+        let users = if self.plan.steps.contains(&IsolationStep::Users) {
+            Some(UserNamespace::of_process(pid)?)
+        } else if self.plan.steps.iter().any(is_private) {
+            Some(UserNamespace::private_of(pid)?)
+        } else {
+            None
+        };
         let namespaces = NAMESPACES
             .iter()
-            .filter(|(name, _)| !has_users || *name != "user");
+            .filter(|(name, _)| users.is_none() || *name != "user");
         let namespaces = namespaces.filter(|(name, _)| has_other_namespace(pid, name));
         let namespaces = namespaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
         // If the target process is exiting, it no longer has namespaces. Fail in that case, so that

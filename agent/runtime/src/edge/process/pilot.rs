@@ -12,6 +12,7 @@ mod launcher;
 mod output;
 mod sandbox;
 mod starter;
+mod temporary;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -193,6 +194,7 @@ impl<'a> SupervisedPilot<'a> {
     /// Notes the clean sandbox, and lets the agent stop, freeze and enter the pilot.
     fn record_start(&mut self) -> io::Result<()> {
         self.sandbox = Some(PilotSandbox::open(&self.spec.sandbox)?);
+        self.starter.note_temporary_files()?;
         let at_us = clock::now_us();
         if let Some(pid) = self.starter.launcher_pid() {
             self.record.running = Some((pid, procs::stat(pid)?.start_ticks));

@@ -18,6 +18,9 @@ use crate::{RunId, RunSpec};
 /// Disk space for the records that the agent and the supervisor write until a Pod runs.
 const LAUNCH_BYTES: usize = 256 << 10;
 
+const NOEXEC_NOTE: &str = "exec: programs in the sandbox and in volumes cannot run, because the \
+    data directory is mounted noexec";
+
 /// Creates the sandbox with empty log files, the cgroups and the checkpoint. Returns the limits
 /// that are not enforced.
 ///
@@ -52,6 +55,9 @@ pub fn prepare(
     let unlimited = "network: the bandwidth is limited only with the network mode Bridge";
     spec.not_enforced
         .extend(spec.wants_bandwidth.then(|| unlimited.to_owned()));
+    if host::is_noexec(data_dir.root()) {
+        spec.not_enforced.push(NOEXEC_NOTE.to_owned());
+    }
     let planned = mesos_user::provision(data_dir.root(), &mut spec)
         .and_then(|()| command_steps(&spec, &host::features()).map_err(io::Error::other));
     let written = planned.and_then(|steps| {
@@ -126,7 +132,7 @@ pub fn repair(data_dir: &AgentDataDir, id: &RunId, spec: &RunSpec) -> io::Result
         fs::write(&probe, vec![0_u8; LAUNCH_BYTES]).and(fs::remove_file(&probe))?;
     }
     if sandbox.exists() {
-        return namespace_user::ensure_account_files(spec);
+        return namespace_user::ensure_files(spec);
     }
     ensure_sandbox(&sandbox)?;
     namespace_user::provision(spec)

@@ -30,9 +30,10 @@ use rustix::thread::{
 pub(super) use self::devices::reopen_dev_null;
 pub(super) use self::identity::{drop_init_capabilities, drop_privileges, home_dir};
 pub(super) use self::init_files::replace_init_files;
+pub(super) use self::rlimit::limit_image_stack;
 pub(super) use self::root::{enter_empty_root, remount_sent_files};
 pub(super) use self::seccomp::compile_default_filters;
-pub(super) use self::user_namespace::UserNamespace;
+pub(super) use self::user_namespace::{UserNamespace, is_mapped};
 use super::cgroup;
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::{app_armor, oom_score, raw};
@@ -83,10 +84,11 @@ pub(super) fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io
         IsolationStep::AppArmor { profile } => app_armor::confine_next_exec(profile)?,
         IsolationStep::Root(tree) => root::enter(tree, users)?,
         IsolationStep::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
+        IsolationStep::PrivateUsers { id } => user_namespace::enter_private(*id, users)?,
         IsolationStep::NestedUser(identity) => identity::nest_as(identity)?,
         IsolationStep::SwapWithRoot(identity) => identity::swap_with_root(identity)?,
         IsolationStep::Identity(identity) => identity::switch_to(identity)?,
-        IsolationStep::NamespaceUser { id } => identity::become_unprivileged(*id)?,
+        IsolationStep::NamespaceUser { id, groups } => identity::become_unprivileged(*id, groups)?,
         IsolationStep::Account(account) => identity::become_account(account)?,
         IsolationStep::DenyDevices { files, cgroups } => devices::deny(files, cgroups)?,
         IsolationStep::NoNewPrivileges => set_no_new_privs(true)?,

@@ -6,6 +6,7 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 
 use rustix::fs::{FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chmod, chown, fchown, fstat};
+use rustix::io::Errno;
 use rustix::process::{DumpableBehavior, getegid, geteuid, set_dumpable_behavior};
 use rustix::stdio;
 use rustix::thread::{
@@ -107,14 +108,16 @@ fn raise_ambient(wanted: CapabilitySet) -> io::Result<()> {
 
 /// Switches to the UID `id`, with the GID `id` as the only group, and permanently drops all
 /// capabilities.
-pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
+pub(super) fn become_unprivileged(id: u32, groups: &[u32]) -> io::Result<()> {
     chown_pipes(id, Some(id))?;
-    drop_privileges(id)
+    leave_session_keyring()?;
+    drop_privileges_as(id, id, groups.to_vec())
 }
 
 /// Like [`become_unprivileged`], with the groups of an account.
 pub(super) fn become_account(account: &HostAccount) -> io::Result<()> {
     chown_pipes(account.uid, Some(account.gid))?;
+    leave_session_keyring()?;
     drop_privileges_as(account.uid, account.gid, account.groups.clone())
 }
 
@@ -135,6 +138,16 @@ fn drop_privileges_as(uid: u32, gid: u32, groups: Vec<u32>) -> io::Result<()> {
     // Changing the user reset the dumpable flag to the host's default. Clear it again, because the
     // supervisor's file descriptors are still open in this process.
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+}
+
+/// Whoever inherits a session keyring may read its keys, and systemd gives the agent one. The new one
+/// is created as root, because a user may own only 200 keys.
+fn leave_session_keyring() -> io::Result<()> {
+    match raw::join_new_keyring() {
+        // The kernel or the agent's own seccomp filter keeps the command from keyrings too.
+        Err(e) if matches!(Errno::from_io_error(&e), Some(Errno::NOSYS | Errno::PERM)) => Ok(()),
+        joined => joined,
+    }
 }
 
 /// Resolves the requested identity to numeric IDs.
@@ -170,7 +183,7 @@ fn read_account_file(path: &str) -> io::Result<String> {
     // Opening a FIFO would block without O_NONBLOCK.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
-        Err(rustix::io::Errno::NOENT) => return Ok(String::new()),
+        Err(Errno::NOENT) => return Ok(String::new()),
         opened => File::from(opened?),
     };
     let mut text = Vec::new();
@@ -232,7 +245,7 @@ fn become_user(account: &ResolvedUser) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     match set_thread_groups(&groups) {
         // Such a namespace has no other group, and forbids the call.
-        Err(rustix::io::Errno::PERM) if id_map::is_single_user() => {}
+        Err(Errno::PERM) if id_map::is_single_user() => {}
         set => set?,
     }
     let group = Gid::from_raw(account.gid);

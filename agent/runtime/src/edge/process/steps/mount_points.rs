@@ -38,8 +38,8 @@ pub(super) struct ContainerRoot {
     pub(super) root: OwnedFd,
     /// If set, mount points may only be created below these private mounts. Each mount is held open
     /// as a file descriptor, because a running process of the task could redirect the mount's path
-    /// to a host directory with a symlink.
-    pub(super) private_mounts: Option<Vec<(PathBuf, OwnedFd)>>,
+    /// to a host directory with a symlink. A directory of the host inside one has no descriptor.
+    pub(super) private_mounts: Option<Vec<(PathBuf, Option<OwnedFd>)>>,
 }
 
 /// The file type of a mount point.
@@ -72,7 +72,7 @@ impl ContainerRoot {
             .rev()
             .filter_map(|(path, top)| Some((top, at.strip_prefix(path).ok()?)));
         let innermost = inner.min_by_key(|(_, inner)| inner.components().count());
-        let Some((own, inner)) = innermost else {
+        let Some((Some(own), inner)) = innermost else {
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the mount path does not exist on this host and will not be created there; choose \
@@ -121,8 +121,10 @@ pub(super) fn open_bind(
     bind: &BindMount,
     users: Option<&UserNamespace>,
 ) -> io::Result<Option<OwnedFd>> {
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let mut flags = OFlags::PATH | OFlags::CLOEXEC;
+    flags.set(OFlags::DIRECTORY | OFlags::NOFOLLOW, bind.only_directory);
     let top = match rustix::fs::open(&bind.path, flags, Mode::empty()) {
+        Err(Errno::NOENT | Errno::NOTDIR) if bind.only_directory => return Ok(None),
         Err(Errno::NOENT) if bind.optional => return Ok(None),
         opened => opened?,
     };
@@ -322,7 +324,7 @@ mod tests {
         ];
         let place = ContainerRoot {
             root: open("."),
-            private_mounts: Some(own.map(|(at, top)| (at.into(), open(top))).into()),
+            private_mounts: Some(own.map(|(at, top)| (at.into(), Some(open(top)))).into()),
         };
         for (at, created) in [
             ("/own/a/b", Some("own/a/b")),

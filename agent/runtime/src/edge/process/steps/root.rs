@@ -9,6 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount,
 };
@@ -126,16 +127,7 @@ fn mount_all(
     for (mount, opened) in tree.mounts.iter().zip(opened) {
         let mounted = apply_mount(&rootfs, mount, opened.as_ref(), changes);
         mounted.map_err(|e| with_path(&mount.at, &e))?;
-        let top = match opened {
-            Some(opened) => Some(opened.try_clone()?),
-            // Opening the tmpfs by path is safe: the agent chose this path, and the task cannot
-            // modify any of its components.
-            None if matches!(mount.source, MountSource::Tmpfs { .. }) => rootfs.find(&mount.at)?,
-            None => None,
-        };
-        if let Some(own) = &mut rootfs.private_mounts {
-            own.extend(top.map(|top| (mount.at.clone(), top)));
-        }
+        note_private_mount(&mut rootfs, mount, opened.as_ref())?;
     }
     for dir in &tree.dirs {
         let created = rootfs.ensure(dir, MountPointKind::Directory);
@@ -156,6 +148,31 @@ fn mount_all(
             raw::mount_setattr(&rootfs.root, read_only(false))?;
         }
         pivot_into(&rootfs.root)?;
+    }
+    Ok(())
+}
+
+/// Notes whether later mount points may be created below a mount that has just been made.
+fn note_private_mount(
+    rootfs: &mut ContainerRoot,
+    mount: &RootfsMount,
+    opened: Option<&OwnedFd>,
+) -> io::Result<()> {
+    let is_tmpfs = matches!(
+        mount.source,
+        MountSource::Tmpfs { .. } | MountSource::SharedMemory
+    );
+    let is_of_host = matches!(&mount.source, MountSource::Bind(bind) if bind.only_directory);
+    let top = match opened {
+        Some(_) if is_of_host => None,
+        Some(opened) => Some(opened.try_clone()?),
+        // Opening the tmpfs by path is safe: the agent chose this path, and the task cannot
+        // modify any of its components.
+        None if is_tmpfs => rootfs.find(&mount.at)?,
+        None => return Ok(()),
+    };
+    if let Some(own) = &mut rootfs.private_mounts {
+        own.push((mount.at.clone(), top));
     }
     Ok(())
 }
@@ -283,6 +300,16 @@ fn apply_mount(
             let options = CString::new(format!("mode=755,size={bytes}"))?;
             rootfs.mount(at, "tmpfs", restricted, &options)
         }
+        MountSource::SharedMemory => {
+            let flags = MountFlags::NOSUID | MountFlags::NODEV;
+            rootfs.mount(at, "tmpfs", flags, c"mode=1777")
+        }
+        MountSource::MessageQueues if rootfs.find(at)?.is_none() => Ok(()),
+        MountSource::MessageQueues => match rootfs.mount(at, "mqueue", restricted, c"") {
+            // The kernel has no message queues.
+            Err(e) if Errno::from_io_error(&e) == Some(Errno::NODEV) => Ok(()),
+            mounted => mounted,
+        },
         MountSource::Overlay { dir } => overlay_dir(rootfs, at, dir),
         MountSource::Masked => mask_path(rootfs, at),
         MountSource::ReadOnly => remount_read_only(rootfs, at),
