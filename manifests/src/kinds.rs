@@ -40,6 +40,8 @@ pub mod submission;
 
 pub mod submitter;
 
+pub mod tenant;
+
 pub mod gpu;
 
 pub mod pod_network;

@@ -4,9 +4,11 @@
 //! The agent reads a policy itself, and only the addresses of its peers come from the PeerSet. A new
 //! policy therefore isolates at once, and allows more when its PeerSet arrives.
 
+mod host;
 pub(crate) mod table;
 
-use std::collections::BTreeMap;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use client::recorder::object_reference;
@@ -15,9 +17,12 @@ use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort, Network
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::kinds::Task;
 use manifests::kinds::peer_set::{PeerQuery, PeerSet};
+use manifests::kinds::tenant::SHARED_PEER_SET;
 use manifests::selector::matches_labels;
-use manifests::subnet::Ipv4Range;
+use manifests::subnet::{Ipv4Range, Subnet};
 use sha2::{Digest, Sha256};
+
+pub(crate) use self::host::PolicyHost;
 
 /// Objects by namespace and name.
 pub(crate) type ObjectsByName<T> = BTreeMap<(String, String), T>;
@@ -96,11 +101,20 @@ impl PortMatch {
     }
 }
 
+/// The addresses at the other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum PeerMatch {
+    Any,
+    /// The set with this name.
+    Set(String),
+    /// The first address of each block of this range and prefix length. Hosts connect from those.
+    Gateways(Subnet, u8),
+}
+
 /// Connections that are allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct AllowRule {
-    /// The name of the set of peers. `None` matches every address.
-    peers: Option<String>,
+    peers: PeerMatch,
     /// `None` matches every protocol.
     ports: Option<PortMatch>,
 }
@@ -108,11 +122,58 @@ struct AllowRule {
 /// One rule of a policy, with its peers resolved.
 #[derive(Debug)]
 struct ResolvedRule<'a> {
-    peers: Option<String>,
+    peers: Vec<PeerMatch>,
     admits_ingress: bool,
     ports: &'a [NetworkPolicyPort],
     /// What the port names of an egress rule allow.
     named: Vec<AllowRule>,
+}
+
+/// What the policies of all namespaces use.
+#[derive(Debug)]
+struct SharedInputs<'a> {
+    host: &'a PolicyHost,
+    peer_set: Option<&'a PeerSet>,
+    /// The set of the clients outside tenants. It can be large, so it is built once.
+    clients: OnceCell<PeerMatch>,
+}
+
+/// What the rules of one policy are resolved against.
+#[derive(Clone, Copy, Debug)]
+struct PolicyInputs<'a> {
+    shared: &'a SharedInputs<'a>,
+    peer_set: Option<&'a PeerSet>,
+    /// This agent's runs in the policy's namespace.
+    runs: &'a [(Ipv4Addr, &'a PolicyTarget)],
+}
+
+impl SharedInputs<'_> {
+    /// Returns the addresses of the Pods outside tenants.
+    fn pods(&self) -> impl Iterator<Item = Ipv4Range> {
+        let groups = self.peer_set.into_iter().flat_map(|set| &set.spec.groups);
+        groups.flat_map(|group| ranges(&group.addresses))
+    }
+
+    fn is_tenant(&self, namespace: &str) -> bool {
+        let mut tenants = self.peer_set.into_iter().flat_map(|set| &set.spec.tenants);
+        tenants.any(|tenant| tenant == namespace)
+    }
+}
+
+impl PolicyInputs<'_> {
+    /// Returns this agent's runs that a query selects in the policy's namespace. A new run would
+    /// otherwise lose its first packets to its neighbours, until the PeerSet has its address.
+    fn local_peers(&self, query: &PeerQuery<'_>) -> Vec<Ipv4Range> {
+        let peers = query.peers.iter();
+        let in_namespace = peers.filter(|peer| peer.namespace_selector.is_none());
+        let mut selected = Vec::new();
+        for selector in in_namespace.filter_map(|peer| peer.pod_selector.as_ref()) {
+            let runs = self.runs.iter();
+            let matching = runs.filter(|(_, target)| matches_labels(selector, &target.labels));
+            selected.extend(matching.map(|(address, _)| Ipv4Range::from(*address)));
+        }
+        selected
+    }
 }
 
 /// The content of the agent's policy table.
@@ -122,6 +183,8 @@ pub(crate) struct PolicyTable {
     sets: BTreeMap<String, Vec<Ipv4Range>>,
     /// The rules of each isolated address. Connections that match none are dropped.
     chains: BTreeMap<(TrafficDirection, Ipv4Addr), Vec<AllowRule>>,
+    /// The runs of tenants. They may not reach a cloud's metadata service, which has the host's credentials.
+    tenant_runs: BTreeSet<Ipv4Addr>,
 }
 
 impl PolicyTable {
@@ -130,34 +193,73 @@ impl PolicyTable {
         runs: &[(Ipv4Addr, &PolicyTarget)],
         policies: &ObjectsByName<NetworkPolicy>,
         peer_sets: &ObjectsByName<PeerSet>,
+        host: &PolicyHost,
     ) -> Self {
         let mut namespaces: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for run in runs {
             namespaces.entry(&run.1.namespace).or_default().push(*run);
         }
+        let shared_key = (SHARED_PEER_SET.0.to_owned(), SHARED_PEER_SET.1.to_owned());
+        let shared = SharedInputs {
+            host,
+            peer_set: peer_sets.get(&shared_key),
+            clients: OnceCell::new(),
+        };
+
         let mut table = Self::default();
         for (namespace, runs) in namespaces {
+            if shared.is_tenant(namespace) {
+                table.tenant_runs.extend(runs.iter().map(|run| run.0));
+            }
             let own = policies.range((namespace.to_owned(), String::new())..);
             for (key, policy) in own.take_while(|(key, _)| key.0 == namespace) {
                 if let Some(spec) = &policy.spec {
-                    table.add_policy(spec, peer_sets.get(key), &runs);
+                    let inputs = PolicyInputs {
+                        shared: &shared,
+                        peer_set: peer_sets.get(key),
+                        runs: &runs,
+                    };
+                    table.add_policy(spec, inputs);
                 }
             }
         }
+        table.open_agent_ports(host);
         table
     }
 
-    /// Returns true if no run is isolated.
+    /// Returns true if no run needs a rule.
     pub(crate) fn is_empty(&self) -> bool {
-        self.chains.is_empty()
+        !self.has_policies() && self.tenant_runs.is_empty()
     }
 
-    fn add_policy(
-        &mut self,
-        spec: &NetworkPolicySpec,
-        peer_set: Option<&PeerSet>,
-        runs: &[(Ipv4Addr, &PolicyTarget)],
-    ) {
+    /// Returns true if a policy selects any run.
+    pub(crate) fn has_policies(&self) -> bool {
+        !self.chains.is_empty()
+    }
+
+    /// Returns true if a policy selects the run with this address.
+    pub(crate) fn isolates(&self, address: Ipv4Addr) -> bool {
+        let mut directions = [TrafficDirection::Ingress, TrafficDirection::Egress].into_iter();
+        directions.any(|direction| self.chains.contains_key(&(direction, address)))
+    }
+
+    /// Egress rules also apply to a run's own host, where DNS and the executor API must stay open.
+    fn open_agent_ports(&mut self, host: &PolicyHost) {
+        let is_egress = |key: &(TrafficDirection, Ipv4Addr)| key.0 == TrafficDirection::Egress;
+        if !self.chains.keys().any(is_egress) {
+            return;
+        }
+        let loopback = self.add_set([Ipv4Range::from(Ipv4Addr::LOCALHOST)]);
+        for (_, chain) in self.chains.iter_mut().filter(|(key, _)| is_egress(key)) {
+            chain.extend(host.open_ports().map(|ports| AllowRule {
+                peers: loopback.clone(),
+                ports: Some(ports),
+            }));
+        }
+    }
+
+    fn add_policy(&mut self, spec: &NetworkPolicySpec, inputs: PolicyInputs<'_>) {
+        let PolicyInputs { peer_set, runs, .. } = inputs;
         let selector = spec.pod_selector.clone().unwrap_or_default();
         let selected = runs
             .iter()
@@ -177,8 +279,7 @@ impl PolicyTable {
                 (TrafficDirection::Ingress, rules.collect())
             };
             let rules = rules.into_iter();
-            let rules =
-                rules.map(|(query, ports)| self.resolve(direction, &query, ports, peer_set));
+            let rules = rules.map(|(query, ports)| self.resolve(direction, &query, ports, inputs));
             let rules: Vec<_> = rules.collect();
             for (address, target) in &selected {
                 let chain = self.chains.entry((direction, *address)).or_default();
@@ -199,40 +300,62 @@ impl PolicyTable {
         direction: TrafficDirection,
         query: &PeerQuery<'_>,
         ports: Option<&'a [NetworkPolicyPort]>,
-        peer_set: Option<&PeerSet>,
+        inputs: PolicyInputs<'_>,
     ) -> ResolvedRule<'a> {
         let key = query.key();
-        let mut groups = peer_set.into_iter().flat_map(|set| &set.spec.groups);
+        let mut groups = inputs.peer_set.into_iter().flat_map(|set| &set.spec.groups);
         let group = groups.find(|group| group.query == key);
         let blocks = query.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
-        let pods = group.into_iter().flat_map(|group| ranges(&group.addresses));
-        // An egress rule would open every port of those hosts.
-        let of_ingress = group
-            .filter(|_| direction == TrafficDirection::Ingress)
-            .into_iter();
-        let of_ingress = of_ingress.flat_map(|group| ranges(&group.ingress_addresses));
-        let peers = blocks
-            .flat_map(Ipv4Range::of_ip_block)
-            .chain(pods)
-            .chain(of_ingress);
-        let peers = (!query.peers.is_empty()).then(|| self.add_set(peers));
+        let mut addresses = Vec::from_iter(blocks.flat_map(Ipv4Range::of_ip_block));
+        addresses.extend(group.into_iter().flat_map(|group| ranges(&group.addresses)));
+
+        let mut peers = Vec::new();
+        if direction == TrafficDirection::Ingress {
+            // In an egress rule, the addresses of the Ingress would open every port of those hosts.
+            let of_ingress = group.map(|group| ranges(&group.ingress_addresses));
+            addresses.extend(of_ingress.into_iter().flatten());
+            addresses.extend(inputs.local_peers(query));
+            if query.has_shared_peer() {
+                peers = self.clients_outside_tenants(inputs.shared);
+            }
+        } else if query.has_shared_peer() {
+            addresses.extend(inputs.shared.pods());
+        }
+        peers.push(if query.peers.is_empty() {
+            PeerMatch::Any
+        } else {
+            self.add_set(addresses)
+        });
+
         let named = group.into_iter().flat_map(|group| &group.ports);
         let named = named.filter_map(|one| {
             Some(AllowRule {
                 ports: Some(PortMatch::new(&one.protocol, one.port, one.port)?),
-                peers: Some(self.add_set(ranges(&one.addresses))),
+                peers: self.add_set(ranges(&one.addresses)),
             })
         });
         ResolvedRule {
             peers,
             admits_ingress: query.peers.is_empty()
+                || query.has_shared_peer()
                 || group.is_some_and(|group| group.admits_ingress),
             ports: ports.unwrap_or_default(),
             named: named.collect(),
         }
     }
 
-    fn add_set(&mut self, ranges: impl Iterator<Item = Ipv4Range>) -> String {
+    /// An address that a Pod may have is admitted only once it is known to be outside tenants.
+    fn clients_outside_tenants(&mut self, shared: &SharedInputs<'_>) -> Vec<PeerMatch> {
+        let host = shared.host;
+        let add_clients = || self.add_set(shared.pods().chain(host.other_addresses()));
+        let mut peers = vec![shared.clients.get_or_init(add_clients).clone()];
+        if let Some((range, prefix)) = host.pod_range {
+            peers.push(PeerMatch::Gateways(range, prefix));
+        }
+        peers
+    }
+
+    fn add_set(&mut self, ranges: impl IntoIterator<Item = Ipv4Range>) -> PeerMatch {
         let ranges = Ipv4Range::merge(ranges);
         let mut digest = Sha256::new();
         for range in &ranges {
@@ -243,7 +366,7 @@ impl PolicyTable {
         // Older kernels allow 31 characters.
         name.truncate(31);
         self.sets.insert(name.clone(), ranges);
-        name
+        PeerMatch::Set(name)
     }
 }
 
@@ -267,9 +390,9 @@ impl ResolvedRule<'_> {
         }
         let every_port = self.ports.is_empty().then_some(None);
         let matches = matches.into_iter().map(Some).chain(every_port);
-        let rules = matches.map(|ports| AllowRule {
-            peers: self.peers.clone(),
-            ports,
+        let rules = matches.flat_map(|ports| {
+            let peers = self.peers.iter().cloned();
+            peers.map(move |peers| AllowRule { peers, ports })
         });
         rules.chain(self.named.iter().cloned()).collect()
     }
@@ -284,18 +407,18 @@ fn allowed_to_own_ingress(
 ) -> Vec<AllowRule> {
     if peer_set.is_none_or(|set| !set.spec.applies_to_own_ingress) {
         return vec![AllowRule {
-            peers: None,
+            peers: PeerMatch::Any,
             ports: None,
         }];
     }
     let admitting = rules.iter().filter(|rule| rule.admits_ingress);
     let allowed = admitting.flat_map(|rule| rule.allowed(Some(target)));
+    let mut allowed = Vec::from_iter(allowed.map(|rule| AllowRule {
+        peers: PeerMatch::Any,
+        ..rule
+    }));
+    allowed.dedup();
     allowed
-        .map(|rule| AllowRule {
-            peers: None,
-            ..rule
-        })
-        .collect()
 }
 
 fn ranges(texts: &[String]) -> impl Iterator<Item = Ipv4Range> {

@@ -4,6 +4,7 @@
 //! It reads Tasks, because a Pod's Task has the Pod's labels, address and ports.
 
 mod ingress;
+mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,10 +13,13 @@ use client::index::SelectorIndex;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerQuery, PeerSet, PeerSetSpec};
+use manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
+use manifests::kinds::tenant;
 use manifests::selector::is_empty;
 use manifests::subnet::Ipv4Range;
 
 use self::ingress::{IngressPeer, IngressSources};
+use self::tenants::SharedPeers;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
@@ -37,6 +41,7 @@ pub(crate) struct PeerSetController {
     /// The namespaces in which it may have peers.
     namespaces: SelectorIndex<NamespacedName>,
     ingress: IngressSources,
+    shared: SharedPeers,
 }
 
 impl PeerSetController {
@@ -46,7 +51,7 @@ impl PeerSetController {
         let mut foreign_peers = Vec::new();
         let mut whole_namespaces = Vec::new();
         let mut namespaces = Vec::new();
-        let peers = rules.iter().flat_map(|query| query.peers);
+        let peers = rules.iter().flat_map(PeerQuery::own_peers);
         for peer in peers.filter(|peer| peer.ip_block.is_none()) {
             let pods = pod_selector(peer);
             match &peer.namespace_selector {
@@ -100,6 +105,9 @@ impl WorkloadController for PeerSetController {
         cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
+        if self.shared.observe(change, cache) {
+            queue.push(tenants::key());
+        }
         let is_about_ingress = self.ingress.observe(change)
             || matches!(change, ObjectChange::Namespace(namespace)
                 if namespace.differs(ApiObject::labels)
@@ -139,6 +147,9 @@ impl WorkloadController for PeerSetController {
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let cache = context.cache;
+        if *key == tenants::key() {
+            return self.shared.reconcile(cache);
+        }
         let mut plan = WritePlan::default();
         let policy = cache.network_policies.get(key);
         // The garbage collector deletes the PeerSet of a deleted policy.
@@ -156,6 +167,7 @@ impl WorkloadController for PeerSetController {
             groups: groups(cache, &ingress, &key.namespace, spec),
             applies_to_own_ingress: ingress.has_explicit_identity,
             unprotected: u32::try_from(unprotected.len()).unwrap_or(u32::MAX),
+            tenants: Vec::new(),
         };
         let stored = cache.peer_sets.get(key);
         let reported = stored.map_or(0, |set| set.spec.unprotected);
@@ -221,6 +233,14 @@ fn unprotected<'a>(
     policy: &NetworkPolicy,
     spec: &NetworkPolicySpec,
 ) -> Vec<&'a str> {
+    // The administrator has asked for jobs on the host's network. Each would cause a write and an Event.
+    let namespace = NamespacedName::new("", policy.namespace());
+    let namespace = cache.namespaces.get(&namespace);
+    let run_as = namespace.and_then(|namespace| namespace.annotation(RUN_AS_ANNOTATION));
+    if policy.name() == tenant::POLICY_NAME && run_as == Some(RUN_AS_SUBMITTER) {
+        return Vec::new();
+    }
+
     let selector = spec.pod_selector.clone().unwrap_or_default();
     let tasks = cache.tasks.selected(policy.namespace(), &selector);
     let tasks = tasks.into_iter().filter(|task| is_unprotected(task));
@@ -235,8 +255,8 @@ fn groups(
 ) -> Vec<PeerGroup> {
     let distinct: BTreeMap<_, _> = queries(spec).map(|query| (query.key(), query)).collect();
     let groups = distinct.into_iter().map(|(key, query)| {
-        let peers = query.peers.iter();
-        let mut tasks: Vec<_> = peers
+        let mut tasks: Vec<_> = query
+            .own_peers()
             .flat_map(|peer| selected(cache, namespace, peer))
             .collect();
         let addresses = to_text(tasks.iter().map(|(address, _)| *address));
@@ -250,7 +270,7 @@ fn groups(
         let selects_ingress = query
             .peers
             .iter()
-            .any(|peer| ingress.is_selected_by(peer, namespace));
+            .any(|peer| query.is_shared(peer) || ingress.is_selected_by(peer, namespace));
         let ingress_addresses = if selects_ingress {
             to_text(ingress.addresses())
         } else {

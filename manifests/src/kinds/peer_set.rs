@@ -9,6 +9,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::tenant::OUTSIDE_TENANTS;
+
 /// The addresses that the rules of the NetworkPolicy with the same name select. The control plane
 /// writes it.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -45,6 +47,9 @@ pub struct PeerSetSpec {
     /// Whether the policy also applies to the Ingress on a Pod's own host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub applies_to_own_ingress: bool,
+    /// The namespaces that are tenants. Only `tenants.stoa.dev` in `kube-system` has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenants: Vec<String>,
 }
 
 /// The result of one query.
@@ -113,6 +118,23 @@ impl<'a> PeerQuery<'a> {
             peers: rule.to.as_deref().unwrap_or_default(),
             ports: named.collect(),
         }
+    }
+
+    /// Whether the addresses of this peer are in the PeerSet that all policies share.
+    #[must_use]
+    pub fn is_shared(&self, peer: &NetworkPolicyPeer) -> bool {
+        self.ports.is_empty() && *peer == *OUTSIDE_TENANTS
+    }
+
+    /// Whether [`Self::is_shared`] holds for one of its peers.
+    #[must_use]
+    pub fn has_shared_peer(&self) -> bool {
+        self.peers.iter().any(|peer| self.is_shared(peer))
+    }
+
+    /// Returns the peers whose addresses are in the policy's own PeerSet.
+    pub fn own_peers(&self) -> impl Iterator<Item = &'a NetworkPolicyPeer> {
+        self.peers.iter().filter(|peer| !self.is_shared(peer))
     }
 
     /// Returns [`PeerGroup::query`]. Groups are found by content, so an edit of a policy does not

@@ -105,7 +105,7 @@ impl AgentBridges {
             local: Mutex::new(local),
             former: Mutex::new(former),
             cluster: Arc::new(ClusterNetwork::new(dir, options.clone(), cluster)),
-            policies: Arc::new(PolicyEnforcer::new(owner, runs)),
+            policies: Arc::new(PolicyEnforcer::new(owner, options.clone(), runs)),
             subnets,
             owner,
             host_problem: watch::Sender::default(),

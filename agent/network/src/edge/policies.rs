@@ -17,6 +17,7 @@ use kube::api::ListParams;
 use manifests::kinds::Task;
 use manifests::kinds::agent::NETWORK_POLICY_UNENFORCED;
 use manifests::kinds::peer_set::PeerSet;
+use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork};
 use runtime::RunId;
 use runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
 use tokio::sync::watch;
@@ -28,12 +29,15 @@ use super::mirror::{self, KindMirror};
 use super::problem::{ProblemCondition, RESYNC_INTERVAL};
 use super::reconcile::RepairPass;
 use super::socket::NetlinkSocket;
+use crate::NetworkOptions;
 use crate::link::Mac;
-
-use crate::policy::{PolicyTable, PolicyTarget};
+use crate::policy::{PolicyHost, PolicyTable, PolicyTarget};
 
 /// How long a new run waits for the newest policies. After that, the known ones apply.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+const NO_BRIDGE_NETFILTER: &str = "NetworkPolicies cannot apply between the Pods of this agent: \
+                                   load the kernel module br_netfilter";
 
 /// The policies, the runs that they may select, and the table that results.
 #[derive(Debug)]
@@ -45,6 +49,11 @@ pub(super) struct PolicyEnforcer {
     tasks: watch::Sender<Reflector<PolicyTarget, String>>,
     policies: KindMirror<NetworkPolicy>,
     peer_sets: KindMirror<PeerSet>,
+    pod_networks: KindMirror<PodNetwork>,
+    dns_port: watch::Sender<Option<u16>>,
+    options: NetworkOptions,
+    /// Stays open, because closing it waits until the kernel has freed the deleted rules.
+    socket: Mutex<Option<NetlinkSocket>>,
     state: Mutex<EnforcerState>,
     problem: ProblemCondition,
 }
@@ -61,7 +70,11 @@ struct EnforcerState {
 
 impl PolicyEnforcer {
     /// `runs` are those of an earlier agent process.
-    pub(super) fn new(owner: Mac, runs: BTreeMap<RunId, Ipv4Addr>) -> Self {
+    pub(super) fn new(
+        owner: Mac,
+        options: NetworkOptions,
+        runs: BTreeMap<RunId, Ipv4Addr>,
+    ) -> Self {
         let has_runs = !runs.is_empty();
         let runs = runs.into_iter().map(|(id, address)| (id, (address, None)));
         Self {
@@ -70,6 +83,10 @@ impl PolicyEnforcer {
             tasks: watch::Sender::default(),
             policies: KindMirror::default(),
             peer_sets: KindMirror::default(),
+            pod_networks: KindMirror::default(),
+            dns_port: watch::Sender::default(),
+            options,
+            socket: Mutex::default(),
             state: Mutex::new(EnforcerState {
                 runs: runs.collect(),
                 installed: (!has_runs).then(PolicyTable::default),
@@ -88,6 +105,11 @@ impl PolicyEnforcer {
         });
     }
 
+    /// Keeps this port of 127.0.0.1 open to all runs.
+    pub(super) fn set_dns_port(&self, port: u16) {
+        self.dns_port.send_replace(Some(port));
+    }
+
     /// Returns the Pod or Task of the run with this address. It does not wait while the table is
     /// being written.
     pub(super) fn task_at(&self, address: Ipv4Addr) -> Option<ObjectReference> {
@@ -103,11 +125,15 @@ impl PolicyEnforcer {
             let mut tasks = self.tasks.subscribe();
             let mut policies = self.policies.subscribe();
             let mut peer_sets = self.peer_sets.subscribe();
+            let mut pod_networks = self.pod_networks.subscribe();
+            let mut dns_port = self.dns_port.subscribe();
             loop {
                 let is_resync = tokio::select! {
                     _changed = tasks.changed() => false,
                     _changed = policies.changed() => false,
                     _changed = peer_sets.changed() => false,
+                    _changed = pod_networks.changed() => false,
+                    _changed = dns_port.changed() => false,
                     () = sleep(RESYNC_INTERVAL) => true,
                 };
                 let this = Arc::clone(self);
@@ -121,6 +147,7 @@ impl PolicyEnforcer {
             enforce,
             mirror::follow(client, &self.policies, &self.problem),
             mirror::follow(client, &self.peer_sets, &self.problem),
+            mirror::follow(client, &self.pod_networks, &self.problem),
             self.problem.report(client, agent),
         );
     }
@@ -132,6 +159,7 @@ impl PolicyEnforcer {
         wait_for(&self.tasks, Reflector::is_synced).await;
         wait_for(&self.policies, Reflector::is_synced).await;
         wait_for(&self.peer_sets, Reflector::is_synced).await;
+        wait_for(&self.pod_networks, Reflector::is_synced).await;
         let Some(target) = self.target(id) else {
             return;
         };
@@ -150,11 +178,18 @@ impl PolicyEnforcer {
         let _known_ones_apply = timeout(CATCH_UP_TIMEOUT, newest).await;
     }
 
-    /// Isolates a new run as the policies demand.
+    /// Isolates a new run as the policies demand, or fails.
     pub(super) fn add_run(&self, id: &RunId, address: Ipv4Addr) -> io::Result<()> {
         let mut state = self.state();
         state.runs.insert(id.clone(), (address, None));
-        self.enforce(&mut state, false)
+        self.enforce(&mut state, false)?;
+
+        let installed = state.installed.as_ref();
+        if installed.is_some_and(|table| table.isolates(address)) && !is_bridged_traffic_filtered()
+        {
+            return Err(io::Error::other(NO_BRIDGE_NETFILTER));
+        }
+        Ok(())
     }
 
     /// Removes the rules of a run that has ended.
@@ -211,7 +246,25 @@ impl PolicyEnforcer {
         let peer_sets = self.peer_sets.borrow();
         let policies = policies.synced_records()?;
         let peer_sets = peer_sets.synced_records()?;
-        Some(PolicyTable::compile(&runs, policies, peer_sets))
+        let host = self.host()?;
+        Some(PolicyTable::compile(&runs, policies, peer_sets, &host))
+    }
+
+    /// Returns `None` while the Pod range is unknown.
+    fn host(&self) -> Option<PolicyHost> {
+        let networks = self.pod_networks.borrow();
+        let key = (String::new(), POD_NETWORK_NAME.to_owned());
+        let pod_range = networks
+            .synced_records()?
+            .get(&key)
+            .and_then(|network| Some((network.spec.cidr.parse().ok()?, network.spec.block_prefix)));
+        let is_host_local = self.options.is_host_local || pod_range.is_none();
+        Some(PolicyHost {
+            pod_range,
+            local_range: is_host_local.then_some(self.options.subnet),
+            dns_port: *self.dns_port.borrow(),
+            executor_port: self.options.executor_port,
+        })
     }
 
     /// Writes what has changed. A resync also restores a table that another program has deleted.
@@ -226,20 +279,15 @@ impl PolicyEnforcer {
         let written = self.write(&wanted, state.installed.take().as_ref());
         self.problem.set(match &written {
             Err(error) => Some(("RulesRejected", error.to_string())),
-            Ok(()) if wanted.is_empty() || is_bridged_traffic_filtered() => None,
-            Ok(()) => Some((
-                "NoBridgeNetfilter",
-                "NetworkPolicies do not apply between the Pods of this agent: load the kernel \
-                 module br_netfilter"
-                    .to_owned(),
-            )),
+            Ok(()) if !wanted.has_policies() || is_bridged_traffic_filtered() => None,
+            Ok(()) => Some(("NoBridgeNetfilter", NO_BRIDGE_NETFILTER.to_owned())),
         });
         state.installed = written.is_ok().then_some(wanted);
         written
     }
 
     fn write(&self, wanted: &PolicyTable, before: Option<&PolicyTable>) -> io::Result<()> {
-        let send = |batch: Vec<u8>| NetlinkSocket::netfilter()?.request(&batch).map(drop);
+        let send = |batch: Vec<u8>| self.send(&batch);
         let written = match before.filter(|before| !before.is_empty() && !wanted.is_empty()) {
             Some(before) if send(wanted.update(&self.table, before)).is_ok() => Ok(()),
             Some(_) | None => send(wanted.replace(&self.table)),
@@ -248,6 +296,15 @@ impl PolicyEnforcer {
             let text = format!("nftables rejected the rules of NetworkPolicies: {error}");
             io::Error::new(error.kind(), text)
         })
+    }
+
+    /// After a failure the socket may have unread responses, so it is closed.
+    fn send(&self, batch: &[u8]) -> io::Result<()> {
+        let mut kept = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+        let socket = kept.take().map_or_else(NetlinkSocket::netfilter, Ok)?;
+        socket.request(batch)?;
+        *kept = Some(socket);
+        Ok(())
     }
 }
 

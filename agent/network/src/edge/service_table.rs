@@ -104,6 +104,7 @@ impl ServiceTable {
         events: ServiceEventRecorder,
     ) -> io::Result<Self> {
         let name = table_name(networks.inner.bridges.owner);
+        networks.inner.bridges.policies.set_dns_port(host.dns_port);
         let range_file = networks.inner.data_dir.networks().join(RANGE_FILE);
         let _disk_is_full = fs::write(range_file, host.range.to_string());
         Ok(Self {

@@ -62,7 +62,12 @@ impl AgentTraffic {
         use NetfilterHook::{Forward, Input, Output};
         let mut all = Vec::new();
         for (name, &subnet) in &self.bridges {
-            all.extend([Input, Forward].map(|hook| (hook, nft::iifname(name, true))));
+            all.push((Forward, nft::iifname(name, true)));
+            // Replies, DNS, the executor API and Services. For other ports of the host, a Pod is a
+            // client like any other.
+            for state in [nft::ct_established(), nft::ct_dnat()] {
+                all.push((Input, [nft::iifname(name, true), state].concat()));
+            }
             all.extend([Forward, Output].map(|hook| (hook, nft::oifname(name, true))));
             if *name == bridge_name(subnet) {
                 let vxlan = to_port(PortProtocol::Udp, VXLAN_PORT);

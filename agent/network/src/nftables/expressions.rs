@@ -279,6 +279,17 @@ pub(crate) fn address_in(
     [load(&[field]), test].concat()
 }
 
+/// Matches the first address of each block of `range` that has this prefix length.
+pub(crate) fn is_gateway(field: PacketField, range: Subnet, block_prefix: u8) -> Expressions {
+    let in_block = u32::MAX.checked_shr(block_prefix.into()).unwrap_or(0);
+    let bits = range.mask().to_bits() | in_block;
+    let test = vec![
+        mask(bits.to_be_bytes()),
+        compare(true, &range.gateway().octets()),
+    ];
+    [load(&[field]), test].concat()
+}
+
 /// `meta l4proto NUMBER`.
 pub(crate) fn protocol_is(number: u8) -> Expressions {
     vec![

@@ -16,22 +16,36 @@
 //! ```
 //!
 //! The forward hook runs after the DNAT of Services and before masquerading, so it sees the
-//! addresses of both Pods. It does not see connections between a Pod and its own host, such as
-//! probes and DNS queries. The Ingress marks its own, and the output hook sends those through `own-ingress`.
+//! addresses of both Pods. It does not see connections between a Pod and its own host. The input hook
+//! sends the Pod's through its egress chain. The host's pass, such as probes, but the Ingress marks its own,
+//! and the output hook sends those through `own-ingress`.
 
 use std::net::Ipv4Addr;
 
 use runtime::INGRESS_MARK;
 
-use super::{AllowRule, PolicyTable, TrafficDirection};
+use super::{AllowRule, PeerMatch, PolicyTable, TrafficDirection};
 use crate::nftables::batch::{BaseChain, NetfilterHook, NftBatch};
 use crate::nftables::expressions as nft;
-use crate::nftables::expressions::services::has_mark;
+use crate::nftables::expressions::services::{has_mark, reject_with_reset};
 use crate::nftables::expressions::{NftVerdict, PacketField};
 use crate::nftables::sets::{NftElement, NftKey, NftSet, NftType};
+use crate::port::PortProtocol;
 
 /// A chain without rules. Flushing it changes nothing, but fails if the table is missing.
 const MARKER: &str = "marker";
+
+const TENANT_RUNS: &str = "tenant-runs";
+
+/// The metadata service of most clouds, that of Alibaba Cloud, and Azure's WireServer.
+const METADATA_SERVICES: [Ipv4Addr; 3] = [
+    Ipv4Addr::new(169, 254, 169, 254),
+    Ipv4Addr::new(100, 100, 100, 200),
+    Ipv4Addr::new(168, 63, 129, 16),
+];
+
+/// Some clouds serve DNS at the address of their metadata service.
+const DNS_PORT: u16 = 53;
 
 impl TrafficDirection {
     /// The name of its base chain and of its verdict map.
@@ -69,6 +83,12 @@ impl PolicyTable {
             batch.add_rule(name, &[nft::verdict_map(&[own], name)]);
         }
 
+        let egress = nft::verdict_map(&[PacketField::Source], TrafficDirection::Egress.name());
+        batch.add_base_chain("own-host", BaseChain::Filter(NetfilterHook::Input, 0));
+        batch.add_rule("own-host", &[nft::ct_established(), nft::accept()]);
+        batch.add_rule("own-host", &[egress]);
+        add_metadata_chain(&mut batch);
+
         let name = TrafficDirection::OwnIngress.name();
         batch.add_set(name, &NftSet::Verdicts(&[NftType::Address]));
         batch.add_base_chain(name, BaseChain::Filter(NetfilterHook::Output, 0));
@@ -87,6 +107,12 @@ impl PolicyTable {
     }
 
     fn add_changes(&self, mut batch: NftBatch, before: &Self) -> Vec<u8> {
+        let element = |address: &Ipv4Addr| NftElement::new(NftKey::default().address(*address));
+        let ended = before.tenant_runs.difference(&self.tenant_runs);
+        let started = self.tenant_runs.difference(&before.tenant_runs);
+        batch.delete_elements(TENANT_RUNS, &Vec::from_iter(ended.map(element)));
+        batch.add_elements(TENANT_RUNS, &Vec::from_iter(started.map(element)));
+
         for (name, ranges) in &self.sets {
             if !before.sets.contains_key(name) {
                 let ranges = ranges.iter();
@@ -123,6 +149,22 @@ impl PolicyTable {
     }
 }
 
+/// A reset lets a cloud's SDK try its next source of credentials at once.
+fn add_metadata_chain(batch: &mut NftBatch) {
+    batch.add_set(TENANT_RUNS, &NftSet::Keys(&[NftType::Address]));
+    batch.add_base_chain("metadata", BaseChain::Filter(NetfilterHook::Forward, -1));
+    for service in METADATA_SERVICES {
+        let rule = [
+            nft::address_in(PacketField::Destination, (service, 32), true),
+            nft::in_set(&[PacketField::Source], TENANT_RUNS, true),
+            nft::protocol_is(PortProtocol::Tcp.number()),
+            nft::port_in(&(DNS_PORT + 1..=u16::MAX)),
+            reject_with_reset(),
+        ];
+        batch.add_rule("metadata", &rule);
+    }
+}
+
 /// Returns the name of an address's chain, and the map element that leads to it.
 fn chain_of(direction: TrafficDirection, address: Ipv4Addr) -> (String, NftElement) {
     let chain = format!("{}-{address}", direction.name());
@@ -143,8 +185,12 @@ fn add_rules(
     batch.add_rule(chain, &[itself, nft::accept()]);
     for rule in rules {
         let mut parts = Vec::new();
-        if let Some(set) = &rule.peers {
-            parts.push(nft::in_set(&[peer], set, true));
+        match &rule.peers {
+            PeerMatch::Any => {}
+            PeerMatch::Set(set) => parts.push(nft::in_set(&[peer], set, true)),
+            PeerMatch::Gateways(range, prefix) => {
+                parts.push(nft::is_gateway(peer, *range, *prefix));
+            }
         }
         if let Some(ports) = rule.ports {
             parts.push(nft::protocol_is(ports.protocol));

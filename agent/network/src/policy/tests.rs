@@ -7,6 +7,17 @@ use super::*;
 
 /// Returns the chains of a run with the label `app=web` and the port `http`, as text.
 fn compile(namespace: &str, spec: &Value, groups: Vec<PeerGroup>) -> Vec<String> {
+    let shared = PeerSetSpec::default();
+    compile_on(&PolicyHost::default(), shared, namespace, spec, groups)
+}
+
+fn compile_on(
+    host: &PolicyHost,
+    shared: PeerSetSpec,
+    namespace: &str,
+    spec: &Value,
+    groups: Vec<PeerGroup>,
+) -> Vec<String> {
     let target = PolicyTarget {
         reference: ObjectReference::default(),
         namespace: "a".to_owned(),
@@ -19,31 +30,38 @@ fn compile(namespace: &str, spec: &Value, groups: Vec<PeerGroup>) -> Vec<String>
         "p",
         PeerSetSpec {
             groups,
-            unprotected: 0,
             applies_to_own_ingress: true,
+            ..PeerSetSpec::default()
         },
     );
     let runs = [(Ipv4Addr::new(10, 192, 0, 2), &target)];
+    let shared_key = (SHARED_PEER_SET.0.to_owned(), SHARED_PEER_SET.1.to_owned());
     let table = PolicyTable::compile(
         &runs,
         &[(key.clone(), policy)].into(),
-        &[(key, peers)].into(),
+        &[(key, peers), (shared_key, PeerSet::new("", shared))].into(),
+        host,
     );
     let rule = |rule: &AllowRule| {
-        let peers = rule.peers.as_ref().map(|name| {
-            let ranges: Vec<_> = table.sets[name].iter().map(ToString::to_string).collect();
-            ranges.join(",")
-        });
+        let peers = match &rule.peers {
+            PeerMatch::Any => "any".to_owned(),
+            PeerMatch::Set(name) => {
+                Vec::from_iter(table.sets[name].iter().map(ToString::to_string)).join(",")
+            }
+            PeerMatch::Gateways(range, _) => format!("gateways of {range}"),
+        };
         let ports = rule.ports.map_or_else(String::new, |ports| {
             format!(" {}:{}-{}", ports.protocol, ports.first, ports.last)
         });
-        format!(" [{}{ports}]", peers.as_deref().unwrap_or("any"))
+        format!(" [{peers}{ports}]")
     };
     let chains = table.chains.iter().map(|((direction, _), rules)| {
         let rules: String = rules.iter().map(rule).collect();
         format!("{direction:?}{rules}")
     });
-    chains.collect()
+    let tenants = table.tenant_runs.iter();
+    let tenants = tenants.map(|address| format!("Tenant {address}"));
+    chains.chain(tenants).collect()
 }
 
 #[test]
@@ -114,6 +132,49 @@ fn the_ingress_of_each_host_gets_the_same_verdict() {
     };
     let wanted = ["Ingress [10.192.4.1 6:80-80]", "OwnIngress [any 6:80-80]"];
     assert_eq!(compile("a", &spec, vec![group]), wanted);
+}
+
+#[test]
+fn a_tenant_admits_no_address_that_a_pod_of_another_tenant_may_have() {
+    let host = PolicyHost {
+        pod_range: Some(("10.192.0.0/12".parse().unwrap(), 22)),
+        ..PolicyHost::default()
+    };
+    let monitor = PeerGroup {
+        addresses: vec!["10.192.4.7".to_owned()],
+        ..PeerGroup::default()
+    };
+    let shared = PeerSetSpec {
+        groups: vec![monitor],
+        tenants: vec!["a".to_owned()],
+        ..PeerSetSpec::default()
+    };
+    let spec = json!(manifests::kinds::tenant::network_policy("a").spec);
+    let admitted = "Ingress [10.192.0.2] [0.0.0.0-10.191.255.255,10.192.4.7,10.208.0.0-255.255.255.255] \
+                    [gateways of 10.192.0.0/12] []";
+    assert_eq!(
+        compile_on(&host, shared.clone(), "a", &spec, vec![]),
+        [admitted, "OwnIngress [any]", "Tenant 10.192.0.2"]
+    );
+    // A tenant cannot open the metadata service by deleting its policy.
+    assert_eq!(
+        compile_on(&host, shared, "b", &spec, vec![]),
+        ["Tenant 10.192.0.2"]
+    );
+}
+
+#[test]
+fn no_egress_policy_closes_the_agents_listeners() {
+    let host = PolicyHost {
+        dns_port: Some(5353),
+        executor_port: Some(7000),
+        ..PolicyHost::default()
+    };
+    let spec = json!({"policyTypes": ["Egress"]});
+    assert_eq!(
+        compile_on(&host, PeerSetSpec::default(), "a", &spec, vec![]),
+        ["Egress [127.0.0.1 17:5353-5353] [127.0.0.1 6:5353-5353] [127.0.0.1 6:7000-7000]"]
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ pub(super) mod drains;
 pub(super) mod network;
 pub(super) mod overload;
 pub(super) mod servers;
+pub(super) mod tenants;
 
 use health::Health;
 use jiff::Timestamp;

@@ -18,6 +18,7 @@ use super::checks::drains::add_blocked_drains;
 use super::checks::network::add_network;
 use super::checks::overload::add_overload;
 use super::checks::servers::add_servers;
+use super::checks::tenants::add_open_tenants;
 use super::diagnose::Diagnosis;
 use super::lister::ScopedLister;
 use super::object::diagnose_object;
@@ -113,6 +114,9 @@ async fn find_problems(
     if wants_network {
         let skipped = Box::pin(add_network(&mut lister, &mut groups)).await?;
         groups.unchecked.extend(skipped);
+    }
+    if resource.is_none() {
+        Box::pin(add_open_tenants(&mut lister, &mut groups)).await?;
     }
     Box::pin(add_all_kinds(&mut lister, &kinds, &mut groups)).await;
 

@@ -13,6 +13,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use manifests::kinds::peer_set::{PeerQuery, PeerSet};
+use manifests::kinds::tenant::OUTSIDE_TENANTS;
 use manifests::selector::{format_selector, matches_labels};
 
 use super::first_names;
@@ -420,6 +421,9 @@ pub(crate) fn without_egress(mut policies: Vec<NetworkPolicy>) -> Vec<NetworkPol
 }
 
 fn format_peer(peer: &NetworkPolicyPeer) -> String {
+    if *peer == *OUTSIDE_TENANTS {
+        return "all clients outside tenants".to_owned();
+    }
     let part = |noun, selector| match format_selector(selector) {
         labels if labels.is_empty() => format!("all {noun}"),
         labels => format!("{noun} with {labels}"),

@@ -11,6 +11,7 @@ use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, Tr
 use manifests::kinds::namespace_uid::{UID_ANNOTATION, parse_uid};
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
+use manifests::kinds::tenant::{self, LEVEL_LABEL, TENANT_LABEL};
 use manifests::kinds::{API_VERSION, Quota};
 use manifests::names;
 use manifests::resources::ResourceList;
@@ -27,6 +28,9 @@ use crate::output::{self, OutputFormat, format};
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a client dry run looks for the namespace. It must also work without a cluster.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -109,7 +113,16 @@ pub(super) async fn run(args: Args, write: &WriteFlags, connect: &ConnectionFlag
     if !(args.weight.is_finite() && args.weight > 0.0) {
         return Err(CliError::usage("--weight must be a number greater than 0"));
     }
-    let operations = operations(&args);
+    let mut operations = operations(&args);
+    // Applying the printed objects changes a tenant. A further policy would widen or narrow its own.
+    let is_printed = write.dry_run == DryRun::Client && write.output.is_some();
+    if is_printed && Box::pin(namespace_exists(connect, &args.name)).await {
+        output::note("the namespace exists, so its NetworkPolicies stay as they are");
+    } else {
+        let policy = json!(tenant::network_policy(&args.name));
+        operations.push(create_operation("networkpolicies", policy));
+    }
+
     let objects = if write.dry_run == DryRun::Client {
         operations.into_iter().map(|it| it.body).collect()
     } else {
@@ -129,6 +142,16 @@ pub(super) async fn run(args: Args, write: &WriteFlags, connect: &ConnectionFlag
     }
 }
 
+async fn namespace_exists(connect: &ConnectionFlags, name: &str) -> bool {
+    let lookup = async {
+        let cluster = connect.cluster().await.ok()?;
+        let path = format!("/api/v1/namespaces/{name}");
+        cluster.find(&path).await.ok()?
+    };
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    found.is_ok_and(|namespace| namespace.is_some())
+}
+
 fn print_settings(args: &Args) -> CliResult {
     let limits = args.limits.clone().unwrap_or_default();
     let hosts = match args.security_level {
@@ -136,8 +159,15 @@ fn print_settings(args: &Args) -> CliResult {
         _ if args.uri_hosts.is_empty() => "none".to_owned(),
         SecurityLevel::Baseline | SecurityLevel::Restricted => args.uri_hosts.join(","),
     };
+    let is_on_host = args.colleagues || matches!(args.security_level, SecurityLevel::Privileged);
+    let closed = if is_on_host {
+        "other tenants, except for commands, which use the host's network"
+    } else {
+        "other tenants"
+    };
     let own = [
         ("security level", args.security_level.as_str().to_owned()),
+        ("network closed to", closed.to_owned()),
         ("hosts for uris", hosts),
         ("pool limits", describe(&limits)),
         (
@@ -163,7 +193,10 @@ fn operations(args: &Args) -> Vec<TransactionOperation> {
         "apiVersion": "v1", "kind": "Namespace",
         "metadata": {
             "name": name,
-            "labels": {"pod-security.kubernetes.io/enforce": args.security_level.as_str()},
+            "labels": {
+                LEVEL_LABEL: args.security_level.as_str(),
+                TENANT_LABEL: "true",
+            },
             "annotations": {POOLS_ANNOTATION: name},
         },
     });

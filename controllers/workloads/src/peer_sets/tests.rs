@@ -189,3 +189,44 @@ fn a_selected_task_on_the_hosts_network_is_reported_once() {
     let plan = fixture.reconcile("p");
     assert!(plan.is_empty() && plan.events.is_empty(), "{plan:?}");
 }
+
+#[test]
+fn the_pods_outside_tenants_are_in_one_shared_set() {
+    let policy = json!(manifests::kinds::tenant::network_policy("default"));
+    let mut fixture = with_policy(&policy["spec"]);
+    let label = |value| json!({"stoa.dev/tenant": value});
+    let level = json!({"pod-security.kubernetes.io/enforce": "baseline"});
+    let pools = json!({"stoa.dev/pools": "p"});
+    for (number, metadata) in [
+        (11, json!({"name": "default", "labels": label("true")})),
+        (
+            13,
+            json!({"name": "pooled", "annotations": pools, "labels": level}),
+        ),
+        (
+            15,
+            json!({"name": "trusted", "annotations": pools, "labels": label("false")}),
+        ),
+    ] {
+        let name = metadata["name"].as_str().unwrap();
+        fixture.put("namespaces", json!({"metadata": metadata}));
+        fixture.put("tasks", task(name, "web", number, "Running"));
+    }
+    let plan = fixture.reconcile_key(&super::tenants::key());
+    let shared = &plan.operations[0].body["spec"];
+    assert_eq!(shared["tenants"], json!(["default", "pooled"]));
+    assert_eq!(
+        shared["groups"][0]["addresses"],
+        json!(["10.0.0.3", "10.0.0.15"])
+    );
+
+    for (namespace, number, queued) in [
+        ("other", 21, vec!["tenants.stoa.dev"]),
+        ("pooled", 22, vec![]),
+        ("default", 23, vec!["p"]),
+    ] {
+        fixture.queued.clear();
+        fixture.put("tasks", task(namespace, "web", number, "Running"));
+        assert_eq!(Vec::from_iter(&fixture.queued), queued, "{namespace}");
+    }
+}

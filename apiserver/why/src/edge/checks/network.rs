@@ -23,7 +23,7 @@ use crate::problems::{ProblemExample, ProblemGroups};
 /// The Services whose sockets and policies are examined, and the Ingresses whose Secrets are.
 const SERVICES_MAX: usize = 100;
 
-const NETWORKING: &str = "networking.k8s.io/v1";
+pub(super) const NETWORKING: &str = "networking.k8s.io/v1";
 
 /// Adds Services and Ingresses. Returns a text if some Services were not examined.
 pub(in crate::edge) async fn add_network(

@@ -6,12 +6,13 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
+use manifests::kinds::Task;
 use serde_json::{Value, json};
 
 use super::STEP_TIMEOUT;
 use super::endpoint::NetworkEndpoint;
 use crate::multi_host::cluster::MultiHostCluster;
-use crate::{TestError, TestResult, command, error, host, objects, wait};
+use crate::{TestError, TestResult, command, error, host, wait};
 
 /// The port named `http` of every Pod.
 pub(super) const PORT: u16 = 8080;
@@ -122,13 +123,25 @@ impl WebDeployment {
         name: &str,
         agent: &str,
     ) -> TestResult<NetworkEndpoint> {
+        self.start_client_in(cluster, "default", name, agent).await
+    }
+
+    /// Like [`Self::start_client`], in any namespace.
+    pub(super) async fn start_client_in(
+        &self,
+        cluster: &MultiHostCluster,
+        namespace: &str,
+        name: &str,
+        agent: &str,
+    ) -> TestResult<NetworkEndpoint> {
         let mut pod = manifest("v1", "Pod", name, &pod_spec(&self.image));
         pod["metadata"]["labels"] = json!({"role": name});
+        pod["metadata"]["namespace"] = namespace.into();
         pod["spec"]["nodeName"] = agent.into();
         apply(cluster, &[pod]).await?;
         wait::until(&format!("Pod {name}"), STEP_TIMEOUT, async || {
             let (_, client) = cluster.any_ready_server().await?;
-            let task = objects::tasks(&client).get(name).await?;
+            let task = Api::<Task>::namespaced(client, namespace).get(name).await?;
             let (uid, status) = (task.uid(), task.status.unwrap_or_default());
             let run = format!("networks/{}.{}", uid.unwrap_or_default(), status.attempt);
             let dir = cluster.data_dir(agent).join(run);

@@ -6,9 +6,11 @@ use serde_json::{Value, json};
 
 use super::deployment::{self, PORT, WebDeployment};
 use super::endpoint::NetworkEndpoint;
-use super::{STEP_TIMEOUT, traffic};
+use super::{INGRESS_PORT, STEP_TIMEOUT, traffic};
 use crate::multi_host::cluster::MultiHostCluster;
 use crate::{TestResult, wait};
+
+const TENANT_NODE_PORT: u16 = 30_417;
 
 /// A client, its target, and whether the connection must succeed.
 type ConnectionCase<'a> = (&'a NetworkEndpoint, SocketAddrV4, bool);
@@ -81,7 +83,13 @@ pub(super) async fn check(
         json!({"policyTypes": ["Egress"], "egress": []}),
     )
     .await?;
-    eventually("a policy without egress", &[(a, web.service, false)]).await?;
+    let own_ingress = NetworkEndpoint::host(cluster, "a4")?.at(INGRESS_PORT);
+    let cases = [
+        (a, web.service, false),
+        (a, own_ingress, false),
+        (a, host.at(INGRESS_PORT), false),
+    ];
+    eventually("a policy without egress", &cases).await?;
     a.enter(|| traffic::resolve(a, *web.service.ip()))?;
     let to = json!([{"podSelector": {"matchLabels": {"app": "web"}}}]);
     let rule = json!({"to": to, "ports": [{"port": "http"}]});
@@ -96,6 +104,57 @@ pub(super) async fn check(
 
     let deletion = ["delete", "networkpolicy", "a", "b", "d"];
     cluster.stoa(&deletion).await?;
-    let cases = [(a, b.at(9002), true), (c, d.at(PORT), true)];
-    eventually("the deletion of all policies", &cases).await
+    let cases = [
+        (a, b.at(9002), true),
+        (c, d.at(PORT), true),
+        (a, own_ingress, true),
+    ];
+    eventually("the deletion of all policies", &cases).await?;
+    Box::pin(check_tenants(cluster, web, a)).await
+}
+
+/// A new tenant admits everybody but other tenants. `monitor` is a Pod on a4 that is in no tenant.
+async fn check_tenants(
+    cluster: &MultiHostCluster,
+    web: &WebDeployment,
+    monitor: &NetworkEndpoint,
+) -> TestResult<()> {
+    let stoa = async |line: &str| cluster.stoa(&Vec::from_iter(line.split(' '))).await;
+    for name in ["red", "blue"] {
+        // The image is a path of the host.
+        stoa(&format!(
+            "create tenant {name} --user u --security-level privileged"
+        ))
+        .await?;
+    }
+    let server = web.start_client_in(cluster, "red", "server", "a5").await?;
+    let own = &web.start_client_in(cluster, "red", "own", "a4").await?;
+    let other = &web.start_client_in(cluster, "blue", "other", "a4").await?;
+    let spec = json!({
+        "type": "NodePort", "externalTrafficPolicy": "Local", "selector": {"role": "server"},
+        "ports": [{"port": PORT, "nodePort": TENANT_NODE_PORT}],
+    });
+    let mut service = deployment::manifest("v1", "Service", "server", &spec);
+    service["metadata"]["namespace"] = "red".into();
+    deployment::apply(cluster, &[service]).await?;
+    let address = stoa("get service/server -n red -o jsonpath={.spec.clusterIP}").await?;
+    let service = SocketAddrV4::new(address.trim().parse()?, PORT);
+
+    let outside = &NetworkEndpoint::host(cluster, "s1")?;
+    let other_host = &NetworkEndpoint::host(cluster, "a4")?;
+    let node_port = NetworkEndpoint::host(cluster, "a5")?.at(TENANT_NODE_PORT);
+    let cases = [
+        (own, service, true),
+        (monitor, server.at(PORT), true),
+        (other_host, server.at(PORT), true),
+        (outside, node_port, true),
+        (other, server.at(PORT), false),
+        (other, service, false),
+        (other, own.at(PORT), false),
+    ];
+    eventually("the policy of a new tenant", &cases).await?;
+
+    stoa("label namespace blue stoa.dev/tenant=false --overwrite").await?;
+    eventually("a namespace that is no tenant", &[(other, service, true)]).await?;
+    stoa("delete namespace red blue").await.map(drop)
 }
