@@ -7,6 +7,8 @@ pub mod inputs;
 
 pub(crate) mod evaluation;
 
+pub(crate) mod guards;
+
 pub(crate) mod limits;
 
 pub(crate) mod matching;

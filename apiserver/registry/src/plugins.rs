@@ -36,6 +36,8 @@ pub(crate) mod namespace_uid;
 
 pub mod naming;
 
+pub(crate) mod network_policy;
+
 pub(crate) mod parent;
 
 pub mod pilot;

@@ -143,7 +143,9 @@ fn webhook_configuration() -> TransactionOperation {
         "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
     });
     let group = "admissionregistration.k8s.io/v1";
-    let object = json!({ "metadata": { "name": WEBHOOK }, "webhooks": [webhook] });
+    let metadata =
+        json!({ "name": WEBHOOK, "annotations": { "stoa.dev/exempt": "tasks,volumes" } });
+    let object = json!({ "metadata": metadata, "webhooks": [webhook] });
     let target = (group, "validatingwebhookconfigurations", "");
     operation(TransactionVerb::Create, target, object)
 }

@@ -106,17 +106,32 @@ impl AdmissionMatcher {
     }
 
     /// Returns true if the rules can match this operation on some objects of a namespaced resource.
-    pub(crate) fn covers(
-        &self,
-        operation: &str,
-        resource: (&str, &str),
-        subresource: &str,
-    ) -> bool {
-        let names = |rule: &&MatchRule| {
-            rule.scope != "Cluster" && rule.names_resource(operation, resource, subresource)
-        };
-        let mut excluded = self.excluded.iter().filter(names);
-        self.rules.iter().any(|rule| names(&rule)) && !excluded.any(|rule| rule.names.is_empty())
+    pub(crate) fn covers(&self, operation: &str, resource: (&str, &str)) -> bool {
+        let mut rules = self.rules.iter();
+        rules.any(|rule| rule.may_match(operation, resource)) && !self.excludes(operation, resource)
+    }
+
+    /// Returns true if this operation is excluded for all objects of a namespaced resource.
+    pub(super) fn excludes(&self, operation: &str, resource: (&str, &str)) -> bool {
+        let mut excluded = self.excluded.iter();
+        excluded.any(|rule| rule.names.is_empty() && rule.may_match(operation, resource))
+    }
+
+    /// Returns true if a rule for all objects of a resource in version `v1` spells out its group or plural.
+    pub(super) fn names(&self, operation: &str, (group, plural): (&str, &str)) -> bool {
+        self.rules.iter().any(|rule| {
+            let is_named = rule.groups.iter().any(|own| own == group)
+                || rule.resources.iter().any(|own| own.0 == plural);
+            is_named
+                && rule.names.is_empty()
+                && rule.versions.iter().any(|own| is_match(own, "v1"))
+                && rule.may_match(operation, (group, plural))
+        })
+    }
+
+    /// Returns true if the selectors match an object and its Namespace.
+    pub(super) fn selects(&self, namespace: &Value, object: &Value) -> bool {
+        labels_match(&self.namespaces, namespace) && labels_match(&self.objects, object)
     }
 
     /// Group and plural of each resource in the rules; none if a rule has a wildcard.
@@ -249,6 +264,10 @@ impl MatchRule {
                 .iter()
                 .any(|own| is_match(own, &resource.version))
             && (self.names.is_empty() || self.names.iter().any(|name| name == request.name))
+    }
+
+    fn may_match(&self, operation: &str, resource: (&str, &str)) -> bool {
+        self.scope != "Cluster" && self.names_resource(operation, resource, "")
     }
 
     fn names_resource(&self, operation: &str, (group, plural): (&str, &str), sub: &str) -> bool {

@@ -13,6 +13,7 @@ use serde_json::Value as Json;
 use super::audit_annotations::{self, AuditAnnotations};
 use super::evaluation::{self, PolicyResult, PolicyViolation};
 use super::expression::{Declarations, ExpectedType, Expression, VariableTypes};
+use super::guards::exempt_resources;
 use super::inputs::{BindingFailure, PolicyVariables, namespace};
 use super::matching::{AdmissionMatcher, AdmissionRequest};
 use super::snapshot::str_field;
@@ -43,6 +44,8 @@ pub struct AdmissionPolicy {
     /// True for `reinvocationPolicy: IfNeeded`.
     pub(super) is_reinvoked: bool,
     pub(super) fails_open: bool,
+    /// Stoa's resources that need no rule.
+    pub(super) exempt: Vec<String>,
 }
 
 /// An expression that was compiled when the policy was written. If it no longer compiles, the
@@ -76,7 +79,7 @@ pub(super) struct Annotation {
 pub struct PolicyBinding {
     name: String,
     pub(super) policy_name: String,
-    matcher: AdmissionMatcher,
+    pub(super) matcher: AdmissionMatcher,
     /// `paramRef`, or null.
     pub(super) param_ref: Json,
     actions: Vec<String>,
@@ -161,6 +164,7 @@ impl AdmissionPolicy {
                 .collect(),
             is_reinvoked: str_field(spec, "reinvocationPolicy") == "IfNeeded",
             fails_open: str_field(spec, "failurePolicy") == "Ignore",
+            exempt: exempt_resources(object),
             name,
         }
     }
@@ -234,6 +238,10 @@ impl PolicyBinding {
             param_ref: spec.param_ref,
             actions: spec.validation_actions,
         }
+    }
+
+    pub(super) fn denies(&self) -> bool {
+        self.actions.iter().any(|action| action == "Deny")
     }
 }
 

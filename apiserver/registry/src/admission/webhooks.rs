@@ -10,6 +10,7 @@ use objects::webhook::WebhookClientConfig;
 use serde_json::Value;
 
 use super::evaluation;
+use super::guards::exempt_resources;
 use super::inputs::{Inputs, RequestData, namespace};
 use super::matching::{AdmissionMatcher, AdmissionRequest};
 use super::policy::{self, Compiled};
@@ -33,6 +34,8 @@ pub struct AdmissionWebhook {
     pub matcher: AdmissionMatcher,
     /// Its match conditions.
     conditions: Vec<Compiled>,
+    /// Stoa's resources that need no rule.
+    pub(super) exempt: Vec<String>,
     /// True if a failed call allows the request (`failurePolicy: Ignore`).
     pub fails_open: bool,
     /// True if it is called again after a later webhook changed the object.
@@ -55,6 +58,7 @@ impl AdmissionWebhook {
             name: str_field(hook, "name").to_owned(),
             matcher: AdmissionMatcher::from_json(hook),
             conditions: policy::conditions(hook, false),
+            exempt: exempt_resources(configuration),
             fails_open: str_field(hook, "failurePolicy") == "Ignore",
             is_reinvoked: str_field(hook, "reinvocationPolicy") == "IfNeeded",
             timeout_s: hook["timeoutSeconds"].as_u64().unwrap_or(10).clamp(1, 30),

@@ -6,6 +6,7 @@ use manifests::kinds::namespace_uid::UID_ANNOTATION;
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::submission::{SealedVariables, Submission};
 use manifests::kinds::submitter::RUN_AS_ANNOTATION;
+use manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
 use manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use manifests::workload::{
@@ -16,6 +17,7 @@ use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use objects::status::StatusError;
 use serde_json::Value;
 
+use crate::admission::guards::EXEMPT_ANNOTATION;
 use crate::kinds::pod::task::PodAnnotations;
 use crate::kinds::task::pod_security::URI_HOSTS_ANNOTATION;
 use crate::plugins::{AdmissionAttributes, workload};
@@ -28,6 +30,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         | PodAnnotations::EXPECTED_DURATION
         | PodAnnotations::REVOCABLE
         | PodAnnotations::URIS
+        | PodAnnotations::RLIMITS
         | PodAnnotations::HOST_PORTS
         | PodGang::NAME_ANNOTATION
         | PodGang::SIZE_ANNOTATION
@@ -53,7 +56,14 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         POOLS_ANNOTATION | UID_ANNOTATION | RUN_AS_ANNOTATION | URI_HOSTS_ANNOTATION => {
             &["Namespace"]
         }
+        LOCAL_IMAGES_ANNOTATION => &["Namespace"],
         RAISE_LIMITS_ANNOTATION => &["LimitRange"],
+        EXEMPT_ANNOTATION => &[
+            "ValidatingAdmissionPolicy",
+            "MutatingAdmissionPolicy",
+            "ValidatingWebhookConfiguration",
+            "MutatingWebhookConfiguration",
+        ],
         AWAITS_IMPORT_ANNOTATION => &["PersistentVolumeClaim", "Volume"],
         RESTORED_FROM_ANNOTATION => &["PersistentVolumeClaim", "PersistentVolume"],
         _ if RequiredEnd::ALL.iter().any(|end| end.annotation() == key) => &["Job"],

@@ -1,67 +1,82 @@
-//! Warns the author of a policy, a webhook or a quota that was written for Kubernetes' kinds, where
-//! it cannot apply to Stoa's own.
+//! Keeps Stoa's own kinds from getting around a policy, a webhook or a quota that was written for
+//! Kubernetes' kinds.
 
 use manifests::kinds::GROUP;
-use objects::partial;
 use objects::status::StatusError;
+use objects::{keys, partial};
 use serde_json::Value;
 
-use crate::admission::matching::AdmissionMatcher;
+use crate::admission::guards::{self, Counterparts, EXEMPT_ANNOTATION, OwnWrite};
+use crate::admission::quota::QuotaFields;
 use crate::admission::quota::scopes::{PRIORITY_CLASS, QuotaScopes};
-use crate::admission::quota::{CLAIMS, QuotaFields, VOLUMES};
-use crate::plugins::{AdmissionAttributes, pods_only};
+use crate::plugins::AdmissionAttributes;
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
 
-/// Warns if the rules of a policy, a binding or a webhook configuration leave out Stoa's kinds.
-pub(crate) fn warn_of_rules(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let object = &*request.object;
-    let is_kept = |old: &Value| rule_holders(old).eq(rule_holders(object));
-    if request.old.is_some_and(is_kept) {
+/// How a write changes a Task, a TaskGroup or a Volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OwnChange<'a> {
+    Create,
+    /// What it runs, or its size.
+    Update,
+    /// At most its labels. The value is the stored object.
+    Relabel(&'a Value),
+}
+
+/// If a policy or webhook for Pods or claims would not see the write, returns a clause that names it,
+/// and its remedies.
+pub(super) fn bypassed_guard(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    resources: Counterparts,
+    (namespace, object): (&str, &Value),
+    change: OwnChange<'_>,
+) -> Option<String> {
+    let snapshot = (context.staged_admission.as_ref()).or(context.admission.snapshot)?;
+    let mut all = guards::all(snapshot).peekable();
+    all.peek()?;
+
+    let namespace = staged.read(&keys::object("", "namespaces", None, namespace))?;
+    let (operation, relabelled) = match change {
+        OwnChange::Create => ("CREATE", None),
+        OwnChange::Update => ("UPDATE", None),
+        OwnChange::Relabel(old) => ("UPDATE", Some(old)),
+    };
+    let write = OwnWrite {
+        resources,
+        operation,
+        namespace: &namespace,
+        object,
+        relabelled,
+    };
+    let guard = all.find(|guard| guard.is_bypassed_by(&write))?;
+    let subject = format!("{}/{}", guard.plural, guard.name);
+    let Counterparts { core, own } = resources;
+    Some(format!(
+        "{subject} checks {core}, and has no rule for {operation} of {own}. An administrator can add one \
+         (apiGroups: [{GROUP}], resources: [{own}]), or, if it guards nothing, run `stoa annotate \
+         {subject} {EXEMPT_ANNOTATION}={own}`"
+    ))
+}
+
+/// Rejects a Volume that would get around a policy or webhook for claims.
+pub(crate) fn check_volume(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.is_enforced() || request.context.adopted_uid.is_some() {
         return Ok(());
     }
-    let matchers: Vec<_> = rule_holders(object)
-        .map(AdmissionMatcher::from_json)
-        .collect();
-    let covers = |operation: &str, resource, subresource: &str| {
-        let mut all = matchers.iter();
-        all.any(|matcher| matcher.covers(operation, resource, subresource))
+    let change = match request.old {
+        None => OwnChange::Create,
+        Some(old) if old["spec"]["size"] == request.object["spec"]["size"] => {
+            OwnChange::Relabel(old)
+        }
+        Some(_) => OwnChange::Update,
     };
-    let advice = |core, own| {
-        let is_left_out = |operation: &str| {
-            covers(operation, ("", core), "") && !covers(operation, (GROUP, own), "")
-        };
-        ["CREATE", "UPDATE"].into_iter().any(is_left_out).then(|| {
-            format!("cover them here or in another object, with apiGroups: [{GROUP}], resources: [{own}]")
-        })
-    };
-    if let Some(advice) = advice(CLAIMS, VOLUMES) {
-        request.warnings.push(format!(
-            "the rules match {CLAIMS}, but Volumes also provide storage; {advice}"
-        ));
+    let volume = (request.namespace(), &*request.object);
+    let resources = Counterparts::VOLUMES;
+    match bypassed_guard(request.staged, request.context, resources, volume, change) {
+        Some(text) => Err(request.forbidden(&format!("use a claim, because {text}"))),
+        None => Ok(()),
     }
-    let label = pods_only::LABEL;
-    let has_no_tasks = |holder: &Value| {
-        holder.is_null() || holder["namespaceSelector"]["matchLabels"][label] == "true"
-    };
-    if rule_holders(object).all(has_no_tasks) {
-        return Ok(());
-    }
-    if let Some(advice) = advice("pods", "tasks") {
-        request.warnings.push(format!(
-            "the rules match pods, but Tasks, TaskGroups and Mesos tasks also run containers; forbid \
-             them with the namespace label {label}=true, or {advice}"
-        ));
-    }
-    let is_covered = |session: &str| covers("CONNECT", ("", "pods"), session);
-    if let Some(session) = ["exec", "attach", "portforward"]
-        .into_iter()
-        .find(|kind| is_covered(kind))
-    {
-        request.warnings.push(format!(
-            "the rules match pods/{session}, but admission does not see the sessions of Tasks that \
-             run no Pod; restrict tasks/{session} of {GROUP} with roles"
-        ));
-    }
-    Ok(())
 }
 
 /// Warns if a quota selects Pods by their PriorityClass, which a Task does not have.
@@ -79,10 +94,4 @@ pub(crate) fn warn_of_scopes(request: &mut AdmissionAttributes<'_>) -> Result<()
         ));
     }
     Ok(())
-}
-
-/// Returns the parts of an object that can have rules.
-fn rule_holders(object: &Value) -> impl Iterator<Item = &Value> {
-    let webhooks = object["webhooks"].as_array().into_iter().flatten();
-    webhooks.chain(["matchConstraints", "matchResources"].map(|field| &object["spec"][field]))
 }

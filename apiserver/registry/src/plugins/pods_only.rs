@@ -1,5 +1,5 @@
-//! The label that lets a namespace run only Pods, so that the policies and webhooks for Pods see all
-//! its new processes.
+//! A namespace runs only Pods if it has a label that says so, or if a Task would get around one of its
+//! policies or webhooks for Pods.
 //!
 //! Groups, accepts and Mesos frameworks all create Tasks through admission. The Task of a Pod is
 //! stored together with its Pod, and does not pass here.
@@ -9,21 +9,35 @@ use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::{Value, json};
 
+use super::coverage::{self, OwnChange};
 use super::{AdmissionAttributes, host_permissions, pool_access, security};
+use crate::admission::guards::Counterparts;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::is_pod_task;
+use crate::write::WriteContext;
 
-pub(super) const LABEL: &str = "stoa.dev/pods-only";
+const LABEL: &str = "stoa.dev/pods-only";
 
 fn label(namespace: &Value) -> Option<&str> {
     namespace["metadata"]["labels"][LABEL].as_str()
 }
 
-/// Whether the namespace with this name runs only Pods.
-pub(crate) fn applies_to(staged: &mut StagedTxn, name: &str) -> bool {
-    let namespace = staged.read(&keys::object("", "namespaces", None, name));
+/// Returns why the namespace runs only Pods, if that forbids this change of a Task with the labels of `object`.
+pub(crate) fn cause(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    (name, object): (&str, &Value),
+    change: OwnChange<'_>,
+) -> Option<String> {
+    let namespace = staged.read(&keys::object("", "namespaces", None, name))?;
     // Fails closed: only `false` opens a namespace that has the label.
-    namespace.is_some_and(|namespace| !matches!(label(&namespace), None | Some("false")))
+    let has_label = !matches!(label(&namespace), None | Some("false"));
+    if has_label && !matches!(change, OwnChange::Relabel(_)) {
+        return Some(format!(
+            "it has the label {LABEL}, which an administrator can remove"
+        ));
+    }
+    coverage::bypassed_guard(staged, context, Counterparts::TASKS, (name, object), change)
 }
 
 /// Rejects a Task or a TaskGroup that has a new or changed process.
@@ -33,17 +47,26 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         return Ok(());
     }
     let name = request.namespace();
-    if !applies_to(request.staged, name) {
+    let object = &request.object;
+    let mut cause_of = |change| cause(request.staged, request.context, (name, object), change);
+    let cause = match request.old {
+        None => cause_of(OwnChange::Create),
+        // What was there before can still be stopped, resized and deleted.
+        Some(old) => match cause_of(OwnChange::Update) {
+            Some(_)
+                if security::changed_specs(&request.write.resource, object, Some(old))
+                    .is_empty() =>
+            {
+                cause_of(OwnChange::Relabel(old))
+            }
+            cause => cause,
+        },
+    };
+    let Some(cause) = cause else {
         return Ok(());
-    }
-    // What was there before the label can still be stopped, resized and deleted.
-    let changed = security::changed_specs(&request.write.resource, &request.object, request.old);
-    if request.old.is_some() && changed.is_empty() {
-        return Ok(());
-    }
+    };
     Err(request.forbidden(&format!(
-        "namespace {name:?} runs only Pods, because it has the label {LABEL}; use a Pod or a Job, or \
-         contact an administrator"
+        "use a Pod or a Job: namespace {name:?} runs only Pods, because {cause}"
     )))
 }
 

@@ -5,21 +5,23 @@ pub mod allocation;
 pub(crate) mod permissions;
 
 use k8s_openapi::Resource;
-use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Namespace, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use manifests::ingress::IngressSettings;
 use manifests::kinds::GROUP;
 use manifests::kinds::ingress_parameters::{
     DEFAULT_PARAMETERS, IngressParameters, parameters_name,
 };
+use manifests::kinds::tenant::is_tenant;
 use manifests::wire::{
     BUILTIN_INGRESS_CONTROLLER, CLASS_ALIAS_ANNOTATION, NO_DEFAULT_CERTIFICATE, class_alias,
-    hosts_without_secret, ingress_class, is_builtin_ingress,
+    hosts_without_secret, ingress_class, ingress_hosts, is_builtin_ingress,
 };
 use objects::status::StatusError;
 use objects::{keys, object};
 
 use crate::draft::decode;
+use crate::kinds::network::claims::shared_names::host_owner;
 use crate::kinds::network::endpoints::{addresses_of_endpoints, addresses_of_slice};
 use crate::kinds::network::ingress::{BUILT_IN_CLASS, CLASS_ANNOTATION, DEFAULT_ANNOTATION};
 use crate::plugins::AdmissionAttributes;
@@ -97,6 +99,35 @@ pub(crate) fn resolve_ingress_class(
             None => all.as_mut().and_then(|all| all.remove(CLASS_ALIAS_ANNOTATION)),
         };
     })
+}
+
+/// Rejects a host that would take requests from another tenant's wildcard. An administrator's wildcard
+/// only catches what nobody has claimed.
+pub(crate) fn check_hosts(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let namespace = request.namespace();
+    let ingress: &Ingress = request.object.typed()?;
+    for host in ingress_hosts(ingress) {
+        let Some((_, domain)) = host.split_once('.') else {
+            continue;
+        };
+        // A host that has an owner takes nothing more.
+        if host_owner(request.staged, host).is_some() {
+            continue;
+        }
+        let wildcard = format!("*.{domain}");
+        let owner = host_owner(request.staged, &wildcard).filter(|owner| owner != namespace);
+        let owner = owner.and_then(|owner| {
+            let key = keys::object("", "namespaces", None, &owner);
+            request.staged.peek::<Namespace>(&key)
+        });
+        if owner.is_some_and(|owner| is_tenant(&owner.metadata)) {
+            return Err(request.forbidden(&format!(
+                "another tenant serves the host {host} through {wildcard}; choose a host in another \
+                 domain, or contact an administrator"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Warns about the annotations and fields that the built-in Ingress does not honour.

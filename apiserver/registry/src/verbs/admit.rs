@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass, NetworkPolicy};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -38,9 +38,9 @@ use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
     AdmissionAttributes, after_each, agent, annotations, author, byte_amounts, coverage, dangling,
-    decodable, dependencies, escalation, framework, limit_range, login, namespace_uid, naming, pod,
-    pods_only, policy_status, pool, pool_access, resource_quota, run_time, security, service,
-    spec_change, storage, submitter, uploads, variables, workload,
+    decodable, dependencies, escalation, framework, limit_range, login, namespace_uid, naming,
+    network_policy, pod, pods_only, policy_status, pool, pool_access, resource_quota, run_time,
+    security, service, spec_change, storage, submitter, uploads, variables, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -109,6 +109,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[POOLS], Object, pool_access::check_pool_namespaces),
     step(&[NAMESPACES], All, pool_access::check_namespace),
     step(&[NAMESPACES], All, security::check_namespace),
+    step(&[NAMESPACES], All, network_policy::check_namespace),
     step(&[NAMESPACES], All, namespace_uid::claim).reads_in_any_order(&[TASKS]),
     step(&[NAMESPACES], All, submitter::check_namespace),
     step(&[PODS], All, submitter::check_ephemeral_containers).reads_in_any_order(&[TASKS]),
@@ -125,6 +126,8 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[FRAMEWORKS], Object, framework::check_tolerations),
     step(&[TASKS], Object, pod::protect_task),
     step(&[TASKS, GROUPS], Object, pods_only::check),
+    step(&[VOLUMES], Object, coverage::check_volume),
+    step(&[INGRESSES], Object, service::check_hosts),
     step(&[TASKS, GROUPS], Object, run_time::check_task).reads(&[FRAMEWORKS, POOLS]),
     step(&[PODS], Create, run_time::check_pod).reads(&[POOLS]),
     step(
@@ -162,7 +165,12 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[QUOTAS], Object, dangling::warn_of_quota).reads(&[AGENTS]),
     step(&[RESERVATIONS], Create, dangling::warn_of_past_start),
     step(&[QUOTAS], Object, coverage::warn_of_scopes),
-    step(WITH_RULES, Object, coverage::warn_of_rules),
+    step(
+        &[NETWORK_POLICIES],
+        Object,
+        network_policy::warn_of_tenant_policy,
+    )
+    .reads_in_any_order(&[NETWORK_POLICIES]),
     step(&[TASKS, GROUPS], Object, security::check).reads(&[TASKS]),
     step(ANY, All, workload::admit)
         .reads(&[RUNTIME_CLASSES])
@@ -236,6 +244,7 @@ const ACCOUNTS: ResourceId = id_of::<ServiceAccount>();
 const LIMIT_RANGES: ResourceId = id_of::<LimitRange>();
 const SERVICES: ResourceId = id_of::<Service>();
 const INGRESSES: ResourceId = id_of::<Ingress>();
+const NETWORK_POLICIES: ResourceId = id_of::<NetworkPolicy>();
 const INGRESS_CLASSES: ResourceId = id_of::<IngressClass>();
 const INGRESS_PARAMETERS: ResourceId = (GROUP, "ingressparameters");
 const RUNTIME_CLASSES: ResourceId = id_of::<RuntimeClass>();
@@ -244,7 +253,6 @@ const DEFINITIONS: ResourceId = (CRD_GROUP, CRD_PLURAL);
 const POOL_USERS: &[ResourceId] = &[FRAMEWORKS, RESERVATIONS, VOLUMES];
 const PARENT_USERS: &[ResourceId] = &[TASKS, GROUPS, ("batch", "jobs"), ("batch", "cronjobs")];
 const WORK: &[ResourceId] = &[TASKS, GROUPS, ("batch", "jobs")];
-const WITH_RULES: &[ResourceId] = DYNAMIC.split_at(1).1;
 /// The parameters of policies, and then the admission configuration.
 const DYNAMIC: &[ResourceId] = &[
     CONFIGURED,
@@ -388,6 +396,8 @@ mod namespace_uid_tests;
 mod pods_only_tests;
 #[cfg(test)]
 mod submitter_tests;
+#[cfg(test)]
+mod tenant_network_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

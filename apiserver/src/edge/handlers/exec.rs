@@ -19,7 +19,6 @@ use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::RequestAttributes;
 use registry::plugins::host_permissions::AGENT_USERS;
-use registry::task_fields::is_pod_task;
 use serde_json::{Value, json};
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 
@@ -84,7 +83,7 @@ pub(crate) async fn handle(
     proxy_session(context, info, (agent, &path), request, failure).await
 }
 
-/// Runs the admission of a subresource, with its options, if the Task is a Pod's. That Task must not
+/// Runs the admission of a subresource, with its options, as for a Pod of the Task's name. No Task may
 /// be a way around the webhooks for Pods.
 pub(super) async fn admit(
     context: &ApiContext,
@@ -94,9 +93,6 @@ pub(super) async fn admit(
 ) -> Result<(), StatusError> {
     let typed = Box::new(codec::from_value::<Task>(task).map_err(StatusError::internal)?);
     check_users(context, info, typed.private_to())?;
-    if !is_pod_task(task) {
-        return Ok(());
-    }
     let name = info.path.name.as_deref().unwrap_or_default();
     admit_for_pod(context, info, name, (subresource, options)).await
 }

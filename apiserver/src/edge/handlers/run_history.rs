@@ -130,8 +130,8 @@ async fn archive(
     source: &RunSource,
 ) -> Result<Response, StatusError> {
     let file = sandbox_files::requested_path(&info.params);
-    let pods = Vec::from_iter(source.is_pod.then(|| source.task.clone()));
-    admit_archive(context, &info, &file, &source.private_to, &pods).await?;
+    let pods = std::slice::from_ref(&source.task);
+    admit_archive(context, &info, &file, &source.private_to, pods).await?;
 
     let mut query = agent_proxy::passed_query(&["index", "run"], &info.params)?;
     query += &format!("&path={}", sandbox_files::percent_encode(&file));

@@ -100,7 +100,7 @@ impl WorkloadChange<'_> {
                     .iter()
                     .map(|bound| &bound.policy.matcher),
             );
-            matchers.any(|matcher| matcher.covers("CREATE", ("", "pods"), ""))
+            matchers.any(|matcher| matcher.covers("CREATE", ("", "pods")))
         })
     }
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::step::AdmittedWrites::Create;
 use super::step::{AdmissionStep, step};
 use super::{FRAMEWORKS, LIMIT_RANGES, POOLS, QUOTAS, TASKS, run_steps, validate};
+use crate::plugins::coverage::OwnChange;
 use crate::plugins::{
     AdmissionAttributes, limit_range, pilot, pods_only, resource_quota, run_time, security,
 };
@@ -44,10 +45,11 @@ pub(super) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         return Err(resource.forbidden(&request.object, text));
     }
     let namespace = request.write.namespace.as_deref().unwrap_or_default();
-    if pods_only::applies_to(request.staged, namespace) {
+    let pilot = (namespace, &request.object["spec"]["template"]);
+    if let Some(why) = pods_only::cause(request.staged, request.context, pilot, OwnChange::Create) {
         let text = format!(
-            "namespace {namespace:?} runs only Pods, and an array has none; leave it out to get an \
-             Indexed Job with Pods"
+            "an array has no Pods, so leave it out to get an Indexed Job: namespace {namespace:?} runs \
+             only Pods, because {why}"
         );
         let cause = StatusCause::forbidden("spec.managedBy", &text);
         return resource.reject_invalid(&request.object, vec![cause]);

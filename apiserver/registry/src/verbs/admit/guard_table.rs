@@ -4,7 +4,7 @@
 use manifests::kinds::{GROUP, KINDS};
 use serde_json::{Value, json};
 
-use self::GuardOutcome::{Bridged, Rejected, Unaffected, Warned};
+use self::GuardOutcome::{Bridged, NeedsRule, Rejected, Unaffected};
 use super::fixture::{AdmissionFixture, object};
 use super::{CHAIN, CLAIMS, PODS};
 use crate::testing;
@@ -15,8 +15,8 @@ enum GuardOutcome {
     Rejected,
     /// The task gets an address on the bridge, where NetworkPolicies apply.
     Bridged,
-    /// The guard's author gets a warning that names the resource, and a rule for that one rejects it.
-    Warned,
+    /// It is rejected until the guard has a rule for its resource, which then judges it.
+    NeedsRule,
     /// The feature runs no process, and takes nothing of what the guard limits.
     Unaffected,
 }
@@ -74,7 +74,7 @@ const OTHER_STEPS: [&str; 13] = [
 const SERVER_KINDS: [&str; 4] = ["Offer", "PeerSet", "RunHistory", "Upload"];
 
 const OF_POD: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, Rejected, Rejected];
-const OF_TASK: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, Warned, Warned];
+const OF_TASK: [GuardOutcome; 6] = [Rejected, Bridged, Rejected, Rejected, NeedsRule, NeedsRule];
 
 /// Returns the rows. Each object requests 2 CPUs or 2Gi of storage, and each task has `volumes`.
 fn table(volumes: &Value) -> Vec<(&'static str, Value, [GuardOutcome; 6])> {
@@ -121,12 +121,12 @@ fn table(volumes: &Value) -> Vec<(&'static str, Value, [GuardOutcome; 6])> {
         (
             "uris of a Task",
             task(json!({"uris": [{"value": url}]})),
-            [Rejected, Rejected, Rejected, Rejected, Warned, Warned],
+            [Rejected, Rejected, Rejected, Rejected, NeedsRule, NeedsRule],
         ),
         (
             "Volume",
             object("Volume", volume),
-            [no, no, Rejected, Rejected, Warned, Warned],
+            [no, no, Rejected, Rejected, NeedsRule, NeedsRule],
         ),
         (
             "Reservation",
@@ -142,20 +142,14 @@ fn table(volumes: &Value) -> Vec<(&'static str, Value, [GuardOutcome; 6])> {
 }
 
 impl PodGuard {
-    /// Sets up the guard as Kubernetes' documentation would, or with rules for these resources of
-    /// Stoa. Returns the warnings, and a part of the guard's rejections.
-    fn install(
-        self,
-        fixture: &mut AdmissionFixture,
-        own: Option<&str>,
-    ) -> (Vec<String>, &'static str) {
-        let (group, resources) = match own {
-            Some(plural) => (GROUP, vec![plural]),
-            None => ("", vec![PODS.1, CLAIMS.1]),
-        };
-        let rules = json!([{
-            "apiGroups": [group], "apiVersions": ["v1"], "resources": resources, "operations": ["CREATE"],
-        }]);
+    /// Sets up the guard as Kubernetes' documentation would, and with rules for these resources of
+    /// Stoa. Returns a part of the guard's rejections.
+    fn install(self, fixture: &mut AdmissionFixture, own: &[&str]) -> &'static str {
+        let rule = |group: &str, resources: &[&str]| json!({"apiGroups": [group], "apiVersions": ["v1"], "resources": resources, "operations": ["CREATE"]});
+        let mut rules = vec![rule("", &[PODS.1, CLAIMS.1])];
+        if !own.is_empty() {
+            rules.push(rule(GROUP, own));
+        }
         let (objects, rejection) = match self {
             Self::SecurityLevel | Self::NetworkPolicy => {
                 fixture.enforce_baseline("");
@@ -194,43 +188,34 @@ impl PodGuard {
                 (vec![hooks], AdmissionFixture::WEBHOOK_CALLED)
             }
         };
-        let warnings = objects
-            .iter()
-            .flat_map(|object| fixture.create(object).unwrap());
-        (warnings.collect(), rejection)
+        for object in &objects {
+            assert_eq!(fixture.create(object), Ok(Vec::new()));
+        }
+        rejection
     }
 
     fn outcome(self, feature: &Value) -> GuardOutcome {
         let mut fixture = AdmissionFixture::new();
-        let (warnings, rejection) = self.install(&mut fixture, None);
-        if let Err(text) = fixture.create_with_members(feature) {
+        let mut with_rule = fixture.clone();
+        let rejection = self.install(&mut fixture, &[]);
+        let Err(text) = fixture.create_with_members(feature) else {
+            let tasks = fixture.list("Task");
+            let is_bridged = |task: &Value| task["spec"]["network"]["mode"] == "Bridge";
+            if self == Self::NetworkPolicy && tasks.iter().any(is_bridged) {
+                return Bridged;
+            }
+            assert!(tasks.is_empty(), "a task passes {self:?}: {feature}");
+            return Unaffected;
+        };
+        if !text.contains("has no rule for CREATE") {
             assert!(text.contains(rejection), "{self:?}: {text}");
             return Rejected;
         }
-        let tasks = fixture.list("Task");
-        if tasks
-            .iter()
-            .any(|task| task["spec"]["network"]["mode"] == "Bridge")
-            && self == Self::NetworkPolicy
-        {
-            return Bridged;
-        }
-        let kind = if tasks.is_empty() {
-            feature["kind"].as_str()
-        } else {
-            None
-        };
-        let plural = &testing::resource(kind.unwrap_or("Task")).plural;
-        let advice = format!("apiGroups: [{GROUP}], resources: [{plural}]");
-        if !warnings.iter().any(|text| text.ends_with(&advice)) {
-            assert!(tasks.is_empty(), "a task passes {self:?}: {feature}");
-            return Unaffected;
-        }
-        let mut fixture = AdmissionFixture::new();
-        assert!(self.install(&mut fixture, Some(plural)).0.is_empty());
-        let text = fixture.create_with_members(feature).unwrap_err();
+
+        self.install(&mut with_rule, &["tasks", "volumes"]);
+        let text = with_rule.create_with_members(feature).unwrap_err();
         assert!(text.contains(rejection), "{self:?}: {text}");
-        Warned
+        NeedsRule
     }
 }
 

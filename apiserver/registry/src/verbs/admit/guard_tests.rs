@@ -145,40 +145,11 @@ fn tasks_get_the_defaults_of_containers() {
 }
 
 #[test]
-fn rules_that_cannot_cover_tasks_get_a_warning() {
-    let binding = |group: &str, resource: &str, operation: &str| {
-        let rule = json!({"apiGroups": [group], "apiVersions": ["*"], "resources": [resource], "operations": [operation]});
-        let spec = json!({"policyName": "p", "validationActions": ["Deny"], "matchResources": {"resourceRules": [rule]}});
-        object("ValidatingAdmissionPolicyBinding", spec)
-    };
+fn a_quota_for_a_priority_class_gets_a_warning() {
     let scope = json!({"scopeName": "PriorityClass", "operator": "Exists"});
     let quota = json!({"hard": {"pods": "1"}, "scopeSelector": {"matchExpressions": [scope]}});
-    let mut pods_only = binding("", "pods", "CREATE");
-    pods_only["spec"]["matchResources"]["namespaceSelector"] =
-        json!({"matchLabels": {"stoa.dev/pods-only": "true"}});
-    for (created, words) in [
-        (pods_only, None),
-        (
-            binding("", "pods", "CREATE"),
-            Some("stoa.dev/pods-only=true"),
-        ),
-        (binding("", "pods", "UPDATE"), Some("resources: [tasks]")),
-        (
-            binding("", "pods/exec", "CONNECT"),
-            Some("restrict tasks/exec"),
-        ),
-        (binding("*", "*", "*"), None),
-        (binding("", "secrets", "CREATE"), None),
-        (object("ResourceQuota", quota), Some("spec.priority")),
-    ] {
-        let mut fixture = AdmissionFixture::new();
-        let text = fixture.create(&created).unwrap().concat();
-        assert!(
-            words.map_or(text.is_empty(), |words| text.contains(words)),
-            "{created}: {text}"
-        );
-        assert_eq!(fixture.patch("", &created), Ok(Vec::new()));
-    }
+    let warnings = AdmissionFixture::new().create(&object("ResourceQuota", quota));
+    assert!(warnings.unwrap().concat().contains("spec.priority"));
 }
 
 #[test]

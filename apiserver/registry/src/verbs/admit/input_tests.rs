@@ -77,6 +77,7 @@ const SAMPLES: &str = "
     IngressClass, spec: {controller: a.example/b}, metadata: {annotations: {ingressclass.kubernetes.io/is-default-class: 'true'}}
     PriorityClass, value: 7, globalDefault: true
     ServiceAccount
+    NetworkPolicy, spec: {podSelector: {}}
     Secret, type: kubernetes.io/service-account-token, metadata: {annotations: {kubernetes.io/service-account.name: x}}
     Role
     RoleBinding, roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: x}

@@ -59,7 +59,11 @@ pub(super) async fn handle(
     let file = sandbox_files::requested_path(&info.params);
     let found = last_successes(context, &info).await?;
     let private_to = Vec::from_iter(found.private_to);
-    let pods = Vec::from_iter(found.pods);
+    let mut pods = Vec::from_iter(found.pods);
+    if pods.is_empty() {
+        // Pilots are no way around the webhooks for Pods either.
+        pods.extend(info.path.name.clone());
+    }
     super::admit_archive(context, &info, &file, &private_to, &pods).await?;
 
     let mut archive = ArrayArchive {

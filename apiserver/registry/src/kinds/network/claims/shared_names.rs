@@ -39,6 +39,12 @@ pub(super) fn is_port_claimed(staged: &mut StagedTxn, number: i32, service: (&st
     claims.any(|claim| claim.is_on_agent && !claim.is_of(service))
 }
 
+/// Returns the namespace that owns an Ingress host.
+pub(crate) fn host_owner(staged: &mut StagedTxn, host: &str) -> Option<String> {
+    let queue = read_queue(staged, &keys::shared_host(host));
+    Some(queue.claims.into_iter().next()?.namespace)
+}
+
 /// Updates the Services that waited for a node port which has just been freed.
 pub(super) fn on_node_port_freed(staged: &mut StagedTxn, number: i32) {
     for claim in read_queue(staged, &keys::shared_port(number)).claims {
