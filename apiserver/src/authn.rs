@@ -16,6 +16,8 @@ pub mod jws;
 
 pub(crate) mod request;
 
+pub(crate) mod restored;
+
 pub(crate) mod revoked;
 
 pub mod session;

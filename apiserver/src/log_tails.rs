@@ -1,7 +1,7 @@
 //! The ends of the logs of tasks that have finished on the hosts of AgentGroups.
 //!
-//! They are store records and not objects, so only the subresource `log` returns them, and older
-//! releases ignore them.
+//! They are encrypted store records and not objects, so only the subresource `log` returns them, and
+//! older releases ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -18,6 +18,7 @@ use objects::status::StatusError;
 use objects::{keys, metadata, object};
 use registry::staged_txn::StagedTxn;
 use registry::task_fields::TaskFields;
+use registry::vault::Vault;
 use store::{Revision, StoreView};
 
 use crate::run_sources;
@@ -40,10 +41,16 @@ pub(crate) fn key(namespace: &str, name: &str) -> Bytes {
 }
 
 /// Returns the tail of the task with this uid, never a namesake's.
-pub(crate) fn get(view: &StoreView, namespace: &str, name: &str, uid: &str) -> Option<LogTail> {
+pub(crate) fn get(
+    view: &StoreView,
+    vault: &Vault,
+    namespace: &str,
+    name: &str,
+    uid: &str,
+) -> Option<LogTail> {
     let item = view.get(&key(namespace, &format!("{name}:{uid}")));
     let item = item.or_else(|| view.get(&key(namespace, name)))?;
-    object::decode_as(&item.value).filter(|tail: &LogTail| tail.uid == uid)
+    object::decode_as(&vault.open(item).value).filter(|tail: &LogTail| tail.uid == uid)
 }
 
 /// Stores the tails that are of this agent's current runs, and evicts others beyond the limit.
@@ -87,9 +94,9 @@ pub(crate) fn save(
 
 /// Returns the tails under a prefix within one namespace that have neither a task nor a row. Rows are
 /// written no later than their task is removed, so none of these tails can be needed again.
-pub(crate) fn orphans(view: &StoreView, prefix: &str) -> Vec<(Bytes, Revision)> {
+pub(crate) fn orphans(view: &StoreView, vault: &Vault, prefix: &str) -> Vec<(Bytes, Revision)> {
     let without_task = view.keys(prefix.as_bytes()).filter_map(|(key, revision)| {
-        let tail: LogTail = object::decode_as(&view.get(&key)?.value)?;
+        let tail: LogTail = object::decode_as(&vault.open(view.get(&key)?).value)?;
         let task = view.get(&task_key(&tail));
         let is_gone = task.is_none_or(|task| object::uid(&task) != Some(tail.uid.as_str()));
         is_gone.then_some((tail.namespace, tail.uid, (key, revision)))

@@ -11,6 +11,7 @@ mod client;
 mod credential_files;
 mod dates;
 mod files;
+mod key_move;
 mod kubeconfig;
 
 pub(crate) mod keys;
@@ -29,6 +30,7 @@ pub(crate) use credential_files::{
     CredentialFiles, ROOT_KEYS_FILE, ROTATION_FILE, token_lifetime_s,
 };
 pub(crate) use files::{read, write_secret};
+pub(crate) use key_move::move_shared_keys;
 pub use kubeconfig::{KubeconfigParts, SERVERS_EXTENSION, kubeconfig, with_servers};
 pub(crate) use refusals::{ClientRefusal, ClientRefusals, RefusedClient};
 pub(crate) use reloadable_tls::ReloadableTls;

@@ -257,7 +257,7 @@ fn stored(cache: &ObjectCache) -> Option<&RawObject<RecoveryState>> {
 }
 
 fn create(status: &RecoveryStatus) -> Vec<TransactionOperation> {
-    let state = RecoveryState::new(RECOVERY_STATE_NAME, RecoveryStateSpec {});
+    let state = RecoveryState::new(RECOVERY_STATE_NAME, RecoveryStateSpec::default());
     let body = json!(state);
     let object = object_ref(&RawObject::parse(state, UnixMillis::EPOCH));
     let create = TransactionOperation {

@@ -2,6 +2,7 @@
 //! usage and task configuration.
 
 mod array_files;
+mod backup_review;
 mod config;
 mod csi;
 mod image_archive;
@@ -15,6 +16,7 @@ mod shared_names;
 use serde::{Deserialize, Serialize};
 
 pub use array_files::{ArrayFilesFrame, ArrayFilesRequest, PilotRuns, UnreadIndexes};
+pub use backup_review::BackupReview;
 pub use config::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, PILOT_SCRIPTS, SealRequest,
     TaskConfigResult, config_key,
@@ -154,6 +156,25 @@ pub struct Heartbeat {
     /// The sender's wall clock in Unix seconds. A simulated agent has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_s: Option<i64>,
+    /// The version of the sender's [`RevocationsCopy`], or 0 without one. Unset if it keeps none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations_version: Option<u64>,
+    /// The copy that it got from the cluster before this one, until a heartbeat has delivered it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_revocations: Option<RevocationsCopy>,
+}
+
+/// The cluster's newest Revocations. Agents keep them for a restored cluster, whose snapshot may be
+/// older.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RevocationsCopy {
+    /// Changes whenever the Revocations do.
+    pub version: u64,
+    /// The name of the root key that encrypts them, so that an agent can neither read nor forge any.
+    pub root_key: String,
+    /// The ciphertext, in base64.
+    pub sealed: String,
 }
 
 /// Distinguishes a process from its copy in a VM that was cloned with its memory.
@@ -211,6 +232,9 @@ pub struct HeartbeatAck {
     /// Changes whenever the [`ArchivedImageList`] does. Empty if that has no items.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub archives_version: String,
+    /// Present if the heartbeat named another version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations: Option<RevocationsCopy>,
 }
 
 /// Maximum number of runs in one [`AgentInventory`].

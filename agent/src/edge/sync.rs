@@ -10,6 +10,7 @@ pub(crate) mod inventory;
 pub(crate) mod loaded_images;
 pub(crate) mod register;
 pub(crate) mod report;
+mod revocations;
 pub(crate) mod routing;
 pub(crate) mod saved_servers;
 pub(crate) mod shutdown_notice;

@@ -144,6 +144,12 @@ impl MesosAuthenticator {
             }
             None => return Ok((CallerIdentity::local(), None)),
         };
+        // A scheduler gives up after a 401, but retries after a 503.
+        if presented.is_some() && self.verifier.holds_credentials().await {
+            let reason =
+                "a restore holds earlier credentials until `stoa recovery keep credentials`";
+            return Err(AuthRejection::Unavailable(reason.to_owned()));
+        }
         Err(AuthRejection::Unauthenticated(unauthorized_text(
             reason, also,
         )))

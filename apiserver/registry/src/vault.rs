@@ -65,6 +65,13 @@ impl Vault {
         }
     }
 
+    /// Also encrypts the records under this key prefix.
+    #[must_use]
+    pub fn with_prefix(mut self, prefix: &'static str) -> Self {
+        self.prefixes.push(prefix.into());
+        self
+    }
+
     /// A vault without a store, which decrypts with the data keys of this ring.
     ///
     /// # Errors

@@ -28,6 +28,7 @@ pub(crate) struct RevocationList {
     tokens: HashSet<String>,
     /// Per user, the time in Unix seconds up to which all issued credentials are revoked.
     users: HashMap<String, u64>,
+    version: u64,
 }
 
 impl Derive for RevocationList {
@@ -43,7 +44,13 @@ impl Derive for RevocationList {
     }
 
     fn whole(objects: &[(KeyRevision, Arc<Value>)]) -> Self {
-        Self::from_objects(objects.iter().map(|(_, object)| &**object))
+        let revisions = objects.iter().map(|((_, revision), _)| *revision);
+        Self {
+            version: revisions.fold(0, |hash, revision| {
+                hash.wrapping_mul(1_000_003).wrapping_add(revision)
+            }),
+            ..Self::from_objects(objects.iter().map(|(_, object)| &**object))
+        }
     }
 }
 
@@ -56,6 +63,12 @@ impl RevocationList {
             all.add(object);
         }
         all
+    }
+
+    /// Returns a number that changes with the Revocations, and is the same on all servers. It is 0 if there
+    /// are none.
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
     }
 
     fn add(&mut self, object: &Value) {

@@ -10,6 +10,7 @@ pub(crate) mod join_tokens;
 pub(crate) mod oidc;
 pub(crate) mod reauthorizer;
 pub(crate) mod refusals;
+pub(crate) mod restored;
 pub(crate) mod session_renewal;
 pub(crate) mod token_auth;
 pub(crate) mod token_file;

@@ -50,7 +50,7 @@ impl StoreReconciler for LogTailCollector {
 
     fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, key: &'a str) -> ReconcileFuture<'a> {
         async move {
-            let orphans = log_tails::orphans(&engine.local_view(), key);
+            let orphans = log_tails::orphans(&engine.local_view(), engine.vault(), key);
             for batch in orphans.chunks(LogTail::BATCH_MAX) {
                 let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
                     for (key, revision) in batch {
@@ -116,8 +116,16 @@ mod tests {
                 .unwrap();
             let view = engine.local_view();
             assert_eq!(LogTailCollector.all_keys(&view).len(), kept);
-            assert_eq!(log_tails::get(&view, "n", "t", "u").iter().len(), kept);
-            assert_eq!(log_tails::get(&view, "n", "t", "recreated"), None);
+            assert_eq!(
+                log_tails::get(&view, engine.vault(), "n", "t", "u")
+                    .iter()
+                    .len(),
+                kept
+            );
+            assert_eq!(
+                log_tails::get(&view, engine.vault(), "n", "t", "recreated"),
+                None
+            );
         }
     }
 }

@@ -43,6 +43,8 @@ pub(super) struct ServerIdentity {
     /// credential files.
     pub(super) saved: Option<CertAndKey>,
     pub(super) clock: ClockRecord,
+    /// When the credential files were issued, in Unix seconds.
+    started_s: u64,
     /// The certificate and trusted CAs behind all of the server's TLS configurations.
     pub(super) tls: ReloadableTls,
     bootstrap: store::StoreBootstrap,
@@ -87,6 +89,7 @@ pub(super) async fn identity(
         files,
         saved: is_saved.then_some(server),
         clock,
+        started_s: now_s,
         bootstrap,
     })
 }
@@ -166,7 +169,9 @@ pub(super) fn vault(
         ServerStartError::Invalid(format!("{path}, line {line}: must be 32 bytes in base64"))
     };
     let roots = RootKeys::new(file.as_deref(), &ca.key_der()?).map_err(wrong)?;
-    let vault = Vault::new(store.clone(), roots, &options.encrypted_kinds);
+    // A program may log the Secrets that it was given.
+    let vault = Vault::new(store.clone(), roots, &options.encrypted_kinds)
+        .with_prefix(crate::log_tails::PREFIX);
     let missing = vault
         .check(&store.view())
         .map_err(|missing| ServerStartError::MissingKeys {
@@ -192,8 +197,12 @@ pub(super) fn authenticator(
     let issuer = Issuer::new(url, Signer::from_pkcs8(&trust.issuing.key_der()?))
         .with_options(options.issuer_options.clone());
     issuer.replace_keys(signers(trust)?, trust.retired.clone());
-    let mut authenticator =
-        TokenAuthenticator::new(trust.clone().into(), issuer, file.transpose()?);
+    let mut authenticator = TokenAuthenticator::new(
+        trust.clone().into(),
+        issuer,
+        file.transpose()?,
+        identity.started_s,
+    );
     *authenticator.cas.clock.lock() = identity.clock;
     authenticator.refusals = identity.tls.refusals.clone();
     authenticator.oidc = options.oidc.clone().map(OidcVerifier::new).map(Arc::new);
@@ -223,6 +232,7 @@ async fn ca_and_bootstrap(
     bound: &BoundListeners,
 ) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
     let dir = &pki_dir(options);
+    pki::move_shared_keys(&options.data_dir.join("pki"), dir)?;
     // This must happen before anything checks whether this server has a store.
     let store = options.data_dir.join(STORE_DIR);
     store::backup::complete_interrupted(&store).map_err(|source| ServerStartError::Io {

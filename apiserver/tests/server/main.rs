@@ -31,6 +31,7 @@ mod policies;
 mod pool_access;
 mod raw_client;
 mod reauthorization;
+mod restored_credentials;
 mod reviews;
 mod revocations;
 mod rig;

@@ -15,7 +15,7 @@ use crate::watches::WatchLineReader;
 
 const FRAMEWORKS: &str = "/apis/stoa.dev/v1/namespaces/default/frameworks";
 
-async fn download(client: &kube::Client) -> (u64, Vec<u8>) {
+pub(crate) async fn download(client: &kube::Client) -> (u64, Vec<u8>) {
     let request = http::Request::get(backup::PATH).body(kube::client::Body::empty());
     let response = client.send(request.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
@@ -27,7 +27,7 @@ async fn download(client: &kube::Client) -> (u64, Vec<u8>) {
     (revision.unwrap(), bytes.to_vec())
 }
 
-fn restore_target(dir: &Path) -> RestoreTarget {
+pub(crate) fn restore_target(dir: &Path) -> RestoreTarget {
     let name = "s1".to_owned();
     RestoreTarget {
         data_dir: dir.join("data"),
@@ -117,7 +117,7 @@ async fn a_scheduled_copy_and_the_key_restore_secrets_and_agents() {
         export(Some(&keys)).objects[0].manifest()["data"],
         secret["data"]
     );
-    assert!(export(None).warnings.into_values().eq([["secrets/s"]]));
+    assert!(export(None).omitted.into_keys().eq(["secrets/s"]));
     let other = remote.path().join("other.key");
     std::fs::write(&other, format!("1 {}=", "A".repeat(43))).unwrap();
     assert!(matches!(

@@ -7,7 +7,7 @@ use manifests::kinds::{Agent, VolumeObject, VolumePhase};
 use manifests::{restore, storage};
 use serde::Serialize;
 
-/// A Volume or an Agent that waits for an operator's decision.
+/// A Volume, an Agent or the older credentials, which wait for an operator's decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDifference {
@@ -39,9 +39,24 @@ pub enum DifferenceState {
     HeldHost,
     /// An agent that has sent no inventory.
     NotReported,
+    /// The credentials of users that are older than the restore.
+    Unconfirmed,
 }
 
 impl RestoreDifference {
+    /// Describes the held credentials.
+    pub(crate) fn of_credentials() -> Self {
+        Self {
+            state: DifferenceState::Unconfirmed,
+            namespace: None,
+            name: "credentials".to_owned(),
+            agent: String::new(),
+            detail: "users' earlier credentials are refused; repeat the deletions of accounts, \
+                     logins and role bindings, then keep them"
+                .to_owned(),
+        }
+    }
+
     /// Describes a held Volume, given the PersistentVolume of its name.
     pub(crate) fn of_volume(volume: &VolumeObject, described: Option<&PersistentVolume>) -> Self {
         let claim = described.and_then(|volume| {
@@ -113,11 +128,12 @@ impl RestoreDifference {
         })
     }
 
-    /// Returns `volume/NAMESPACE/NAME` or `agent/NAME`.
+    /// Returns `volume/NAMESPACE/NAME`, `agent/NAME` or `credentials`.
     #[must_use]
     pub fn id(&self) -> String {
         match &self.namespace {
             Some(namespace) => format!("volume/{namespace}/{}", self.name),
+            None if self.state == DifferenceState::Unconfirmed => self.name.clone(),
             None => format!("agent/{}", self.name),
         }
     }

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::Event;
 use manifests::kinds::Task;
-use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
+use manifests::kinds::recovery::{RecoveryState, RecoveryStateSpec, RecoveryStatus};
 use manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
 use serde_json::json;
 use why::restore::{DifferenceState, RestoreDifference};
@@ -15,6 +15,8 @@ use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output::{self, Grid, OutputFormat};
 use crate::selection::report_no_match;
 
+const STATE_PATH: &str = "/apis/stoa.dev/v1/recoverystates/cluster";
+
 /// Flags of `recovery`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -24,7 +26,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum RecoveryCommand {
-    /// List the volumes and hosts that are held, and the runs that were stopped
+    /// List the credentials, volumes and hosts that are held, and the runs that were stopped
     List {
         /// Output format: yaml, json, name or jsonpath=TEMPLATE
         #[arg(short, long, value_name = "FORM")]
@@ -32,7 +34,7 @@ enum RecoveryCommand {
         #[command(flatten)]
         connect: ConnectionFlags,
     },
-    /// End the hold, so that they are managed like any other volume or host
+    /// End the hold: earlier credentials work again, and volumes and hosts are managed like any other
     Keep {
         /// Names from `stoa recovery list`
         #[arg(value_name = "NAME", required_unless_present = "all")]
@@ -43,7 +45,8 @@ enum RecoveryCommand {
         #[command(flatten)]
         connect: ConnectionFlags,
     },
-    /// Delete volumes with their data, and Agents. An AgentGroup then stops the agent's host
+    /// Revoke the earlier credentials, or delete volumes with their data, or Agents. An AgentGroup
+    /// then stops the agent's host
     Discard {
         /// Names from `stoa recovery list`
         #[arg(value_name = "NAME", required = true)]
@@ -59,7 +62,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     | RecoveryCommand::Keep { connect, .. }
     | RecoveryCommand::Discard { connect, .. }) = &args.action;
     let cluster = connect.clone().or(outer).cluster().await?;
-    let request = CliRequest::get("/apis/stoa.dev/v1/recoverystates/cluster");
+    let request = CliRequest::get(STATE_PATH);
     let state: RecoveryState = decode(&cluster.fetch(request).await?)?;
     let status = state.status.unwrap_or_default();
     let found = why::restore_differences(cluster.client(), &status).await;
@@ -87,7 +90,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             for one in &chosen {
                 check_unused(&cluster, one).await?;
             }
-            decide(&cluster, chosen, discard, "discarded").await
+            decide(
+                &cluster,
+                chosen,
+                |one| discard(one, &state.spec),
+                "discarded",
+            )
+            .await
         }
     }
 }
@@ -166,7 +175,7 @@ fn check_hosts_are_empty(found: &[RestoreDifference], chosen: &[&RestoreDifferen
         it.namespace.is_some()
             && chosen
                 .iter()
-                .any(|host| host.namespace.is_none() && host.name == it.agent)
+                .any(|host| host.namespace.is_none() && host.agent == it.agent)
     };
     found.iter().find(loses_host).map_or(Ok(()), |volume| {
         let text = format!("agent/{} has {}", volume.agent, volume.id());
@@ -202,7 +211,7 @@ async fn check_unused(cluster: &ClusterConnection, one: &RestoreDifference) -> C
 async fn decide(
     cluster: &ClusterConnection,
     chosen: Vec<&RestoreDifference>,
-    plan: fn(&RestoreDifference) -> CliResult<Vec<CliRequest>>,
+    plan: impl Fn(&RestoreDifference) -> CliResult<Vec<CliRequest>>,
     done: &str,
 ) -> CliResult {
     let plans: CliResult<Vec<_>> = chosen.iter().copied().map(plan).collect();
@@ -223,6 +232,10 @@ fn keep(one: &RestoreDifference) -> CliResult<Vec<CliRequest>> {
             Err(CliError::new(format!("{} has not reported", one.id()))
                 .hint("start that agent, or discard it if its host is gone"))
         }
+        DifferenceState::Unconfirmed => {
+            let admit = json!({ "spec": { "holdCredentialsBefore": null } });
+            Ok(vec![CliRequest::patch(STATE_PATH, MERGE_PATCH, &admit)])
+        }
         // Only the hold has kept the policy Delete from taking effect.
         DifferenceState::Released => {
             let retain = json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } });
@@ -238,9 +251,16 @@ fn keep(one: &RestoreDifference) -> CliResult<Vec<CliRequest>> {
     }
 }
 
-fn discard(one: &RestoreDifference) -> CliResult<Vec<CliRequest>> {
+fn discard(one: &RestoreDifference, spec: &RecoveryStateSpec) -> CliResult<Vec<CliRequest>> {
     let delete = |path| CliRequest::delete(path, &json!({}));
     match one.state {
+        DifferenceState::Unconfirmed => {
+            let revoke = json!({ "spec": {
+                "holdCredentialsBefore": null,
+                "revokeCredentialsBefore": spec.hold_credentials_before,
+            } });
+            Ok(vec![CliRequest::patch(STATE_PATH, MERGE_PATCH, &revoke)])
+        }
         DifferenceState::Bound => {
             Err(
                 CliError::new(format!("{} is in use: {}", one.id(), one.detail))

@@ -25,7 +25,7 @@ use manifests::kinds::OfferPhase;
 use manifests::wire::KEEP_ROWS;
 use serde_json::json;
 
-use failover::{ConnectionObservation, ENDED, FailoverAction, decide};
+use failover::{ConnectionObservation, CredentialHold, ENDED, FailoverAction, decide};
 use history::{CompletedHistory, displaced_frameworks};
 use schedulers::SchedulerLeases;
 use servers::ServerLeases;
@@ -50,6 +50,7 @@ pub(super) struct FrameworkReconciler {
     timers: KeyedTimers<ObjectKey>,
     servers: ServerLeases,
     schedulers: SchedulerLeases,
+    credential_hold: CredentialHold,
     /// When each framework's current connection state was first observed.
     observations: BTreeMap<ObjectKey, ConnectionObservation>,
     /// Tasks to kill or delete.
@@ -83,6 +84,15 @@ impl Reconciler for FrameworkReconciler {
                 }
             }
             CacheChange::Offer(delta) => self.observe_offer(delta, cache, now),
+            CacheChange::RecoveryState(delta) => {
+                let spec = delta.new.as_ref().map(|state| &state.object.spec);
+                if spec.is_some_and(|spec| spec.hold_credentials_before.is_some()) {
+                    self.credential_hold = CredentialHold::Active;
+                } else if self.credential_hold == CredentialHold::Active {
+                    self.credential_hold = CredentialHold::EndedAt(now);
+                    self.observe_recovery(cache);
+                }
+            }
             _ => {}
         }
     }
@@ -335,6 +345,7 @@ impl FrameworkReconciler {
             *self.observations.get(key)?,
             now,
         );
+        let decision = failover::await_credentials(decision, self.credential_hold, now);
         let at = match decision {
             FailoverAction::Wait(at) => at,
             FailoverAction::Disconnect

@@ -165,6 +165,8 @@ fn a_host_that_is_newer_than_a_restored_snapshot_is_held() {
         cluster.wait_servers_ready().await?;
         prints(&cluster, "get agents", "256Mi").await?;
         prints(&cluster, "recovery list", "HeldHost").await?;
+        // The provisioner has the earlier kubeconfig.
+        stoa(&cluster, "recovery keep credentials").await?;
         prints(&cluster, "why", "held since the restore: agent/local-").await?;
         let name = stoa(&cluster, "recovery list -o name").await?;
         stoa(&cluster, &format!("recovery discard {}", name.trim())).await?;

@@ -39,7 +39,17 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     printcolumn(name = "Since", type_ = "date", json_path = ".status.hold.since"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-pub struct RecoveryStateSpec {}
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryStateSpec {
+    /// A restore sets it to its own time. The servers refuse users' older credentials until
+    /// `stoa recovery keep credentials` or `discard` removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold_credentials_before: Option<MicroTime>,
+    /// `stoa recovery discard credentials` sets it. The servers refuse users' older credentials
+    /// permanently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revoke_credentials_before: Option<MicroTime>,
+}
 
 /// What a new leader needs to continue the deadlines of the last one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -22,6 +22,7 @@ use super::candidacy::Candidacy;
 use super::inventory::InventoryUploader;
 use super::loaded_images::LoadedImageSync;
 use super::register::{AgentRegistration, ensure_registered};
+use super::revocations::KeptRevocations;
 use super::routing::RoutingExchange;
 use crate::failback::FailbackTimer;
 use crate::takeover::TakeoverVerdict;
@@ -73,6 +74,7 @@ struct HeartbeatLoop {
     inventory_upload: JoinSet<()>,
     /// The servers' fingerprint of the cluster's current CAs.
     ca_version: watch::Sender<String>,
+    revocations: KeptRevocations,
     routing: Arc<RoutingExchange>,
     loaded_images: Arc<LoadedImageSync>,
     /// The reconciliation of loaded images in progress, if any.
@@ -113,6 +115,7 @@ pub(crate) async fn run(
         inventory,
         inventory_upload: JoinSet::new(),
         ca_version,
+        revocations: KeptRevocations::default(),
         routing,
         loaded_images,
         image_sync: JoinSet::new(),
@@ -150,7 +153,7 @@ impl HeartbeatLoop {
         let AgentRegistration { name, instance, .. } = &self.registration;
         let body = Heartbeat {
             routing_revision: self.routing.take_own(),
-            ..instance.heartbeat()
+            ..self.revocations.add_to(instance.heartbeat())
         };
         match send(&self.client, name, &body, self.request_timeout).await {
             Ok(ack) if ack.holder.is_some() => {
@@ -160,6 +163,7 @@ impl HeartbeatLoop {
             }
             Ok(ack) => {
                 instance.on_acknowledged();
+                self.revocations.on_ack(&ack.cluster, ack.revocations);
                 if let Some(progress) = ack.routing {
                     self.routing.on_ack(progress);
                 }

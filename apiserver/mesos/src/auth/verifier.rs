@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use kube::Client;
 use kube::api::{GetParams, ListParams, PostParams};
 use manifests::kinds::Revocation;
+use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -138,7 +139,10 @@ impl Verifier {
                 .revocations
                 .borrow()
                 .is_revoked(&identity.user, login.issued_at);
-            if !is_revoked && account_exists(&self.client, &login).await? {
+            if !is_revoked
+                && !self.is_older_than_restore(&login).await?
+                && account_exists(&self.client, &login).await?
+            {
                 return Ok(Some(identity));
             }
         }
@@ -147,6 +151,29 @@ impl Verifier {
         };
         let reviewed = review_token(&self.client, token).await?;
         Ok(reviewed.and_then(|identity| identity.filter_by_name(name)))
+    }
+
+    /// Returns true while an administrator has not decided on the credentials from before a restore.
+    pub(super) async fn holds_credentials(&self) -> bool {
+        let spec = self.recovery_spec().await;
+        spec.is_ok_and(|spec| spec.hold_credentials_before.is_some())
+    }
+
+    /// Returns true if a restore holds the login, or an administrator has discarded such logins.
+    async fn is_older_than_restore(&self, login: &PrincipalLogin) -> Result<bool, Unavailable> {
+        let spec = self.recovery_spec().await?;
+        let cutoff = (spec.hold_credentials_before).max(spec.revoke_credentials_before);
+        Ok(cutoff.is_some_and(|at| login.issued_at < at.0))
+    }
+
+    async fn recovery_spec(&self) -> Result<RecoveryStateSpec, Unavailable> {
+        let states: Api<RecoveryState> = Api::all(self.client.clone());
+        let params = GetParams::any();
+        match states.get_with(RECOVERY_STATE_NAME, &params).await {
+            Ok(state) => Ok(state.spec),
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(RecoveryStateSpec::default()),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 

@@ -286,6 +286,18 @@ async fn a_revocation_invalidates_earlier_passwords() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_login_from_before_a_restore_waits_for_the_administrator() {
+    let cluster = MesosTenantFixture::start().await;
+    let state = format!("{STOA}/recoverystates/cluster");
+    let at = Some("2099-01-01T00:00:00.000000Z");
+    for (hold, revoke, code) in [(at, None, 503), (None, None, 200), (None, at, 401)] {
+        let spec = json!({"holdCredentialsBefore": hold, "revokeCredentialsBefore": revoke});
+        cluster.send("PATCH", &state, &json!({"spec": spec})).await;
+        cluster.wait_for_code(&login_header("team-b"), code).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_account_does_not_inherit_logins() {
     let cluster = MesosTenantFixture::start().await;
     let (b, accounts) = (

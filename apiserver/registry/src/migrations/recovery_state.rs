@@ -52,7 +52,7 @@ fn migrate(
 
     let state = RecoveryState {
         metadata: new_metadata(context, None, RECOVERY_STATE_NAME),
-        spec: RecoveryStateSpec {},
+        spec: RecoveryStateSpec::default(),
         status: Some(RecoveryStatus {
             cluster: Some(cluster),
             ..RecoveryStatus::default()

@@ -12,7 +12,7 @@ use objects::user::{RequestAttributes, User};
 use registry::authorize::Authorizer;
 use store::StoreView;
 
-use super::{console_sessions, token_auth};
+use super::{console_sessions, restored, token_auth};
 use crate::ambient;
 use crate::authn::ISSUE_SKEW_S;
 use crate::authn::session::{
@@ -195,7 +195,9 @@ impl Authentication {
             let is_current = (session.created_s().saturating_sub(ISSUE_SKEW_S)
                 ..session.expires_s())
                 .contains(&state.now_s);
-            if !exists || is_revoked || !is_current {
+            // It may have ended after the snapshot, and signing in again costs little.
+            let is_restored = restored::is_older(state.context, session.created_s());
+            if !exists || is_revoked || !is_current || is_restored {
                 return Err(console_sessions::ended_session());
             }
         }
@@ -364,7 +366,7 @@ impl AccessGrant {
 /// Re-checks a certificate, which TLS verifies only when the connection is established.
 ///
 /// # Errors
-/// 401 if it has expired, is revoked, or is from a retired CA.
+/// 401 if it has expired, is revoked, is held after a restore, or is from a retired CA.
 pub(crate) fn check_certificate(
     context: &ApiContext,
     certificate: &CertIdentity,
@@ -398,8 +400,7 @@ pub(crate) fn check_certificate(
         certificate.issued_s,
         now_s,
     ) {
-        Err(token_auth::revoked_error())
-    } else {
-        Ok(())
+        return Err(token_auth::revoked_error());
     }
+    restored::check_certificate(context, certificate)
 }

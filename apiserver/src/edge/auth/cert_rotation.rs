@@ -58,6 +58,8 @@ pub(crate) struct CertRotator {
     tls: ReloadableTls,
     /// The validity period of the server's certificate.
     validity: Option<Validity>,
+    /// When the kubeconfig was issued, in Unix seconds.
+    issued_s: u64,
     /// The API addresses of all servers.
     servers: watch::Receiver<Vec<String>>,
     /// The join tokens in the data directory.
@@ -92,6 +94,7 @@ impl CertRotator {
         let mut rotator = Self {
             servers,
             names: ServerNames::new(context.store(), load_balancer),
+            issued_s: context.authenticator.started_s,
             context,
             files,
             tls,
@@ -210,7 +213,10 @@ impl CertRotator {
     async fn renew(&mut self, now_s: u64) -> Result<(), PkiError> {
         self.check_clock(now_s)?;
         let trust = self.context.cas.current();
-        if self.names.update(&mut self.files) {
+        // A restored cluster forms after its first server has started. The others refuse what is older.
+        let restored_s = super::restored::restored_s(&self.context).filter(|&at_s| at_s <= now_s);
+        let is_before_restore = |issued_s: u64| restored_s.is_some_and(|at_s| issued_s < at_s);
+        if self.names.update(&mut self.files) || is_before_restore(self.issued_s) {
             self.validity = None;
         }
         if (self.validity).is_none_or(|own| own.is_renewal_due(now_s.cast_signed())) {
@@ -223,7 +229,8 @@ impl CertRotator {
             let is_good = present.is_some_and(|token| {
                 let is_used = view.revision_of(&keys::used_token(&token.nonce)).is_some();
                 let is_young = token.expires_s > now_s + token_lifetime_s(role) / 2;
-                let is_valid = authn::join_token_problem(token, now_s).is_none();
+                let is_valid = authn::join_token_problem(token, now_s).is_none()
+                    && !token.issued_s().is_some_and(is_before_restore);
                 is_young && is_valid && !is_used && token.ca_hash == trust.serving.hash()
             });
             if is_good {
@@ -248,6 +255,7 @@ impl CertRotator {
         let signing = trust.clone();
         let own = blocking(move || files.renew(&signing, now_s)).await?;
         self.tls.replace(&trust, &own)?;
+        self.issued_s = now_s;
         self.record_expiry(&own);
         Ok(())
     }

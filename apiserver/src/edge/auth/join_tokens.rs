@@ -58,6 +58,8 @@ pub(crate) async fn create(
             "ttlSeconds: must be from {LIFETIME_S_MIN} to {max_s} for role `{word}`, not {ttl_s}"
         )));
     }
+    // A server that is cut off may not know that the caller was revoked, and the token would outlast that.
+    context.store().barrier().await?;
     let now_s = context.cas.clock.issue_time(ambient::now_s())?;
     let ends_s = now_s + ttl_s;
     let token = context

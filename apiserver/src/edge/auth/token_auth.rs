@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use client::clock::format_time;
+use objects::derived::Derived;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{metadata, object, partial, partial_structs};
@@ -14,10 +15,12 @@ use store::StoreView;
 use tokio::time::Instant;
 
 use super::oidc::OidcVerifier;
+use super::restored;
 use super::token_file::TokenFile;
 use crate::ambient;
 use crate::authn::cache::{TokenCache, TokenHash};
 use crate::authn::issuer::Issuer;
+use crate::authn::restored::CredentialCutoffs;
 use crate::authn::{self, VerifiedToken, bootstrap};
 use crate::edge::context::ApiContext;
 use crate::pki::{CaSet, ClientRefusals};
@@ -34,17 +37,22 @@ pub(crate) struct TokenAuthenticator {
     pub(crate) oidc: Option<Arc<OidcVerifier>>,
     /// Shared with the verifier of client certificates.
     pub(crate) refusals: ClientRefusals,
+    /// When this server wrote its first kubeconfig, in Unix seconds.
+    pub(crate) started_s: u64,
+    pub(super) cutoffs: Derived<CredentialCutoffs>,
     cache: Mutex<TokenCache>,
 }
 
 impl TokenAuthenticator {
-    pub(crate) fn new(cas: CaSet, issuer: Issuer, file: Option<TokenFile>) -> Self {
+    pub(crate) fn new(cas: CaSet, issuer: Issuer, file: Option<TokenFile>, started_s: u64) -> Self {
         Self {
             cas,
             issuer: Arc::new(issuer),
             file,
             oidc: None,
             refusals: ClientRefusals::default(),
+            started_s,
+            cutoffs: Derived::default(),
             cache: Mutex::default(),
         }
     }
@@ -162,10 +170,10 @@ fn verify_unrevoked(context: &ApiContext, token: &str) -> Result<VerifiedToken, 
         .revoked()
         .revokes_token(id, user, verified.issued_s, ambient::now_s())
     {
-        Err(TokenRejection::Invalid(revoked_error()))
-    } else {
-        Ok(verified)
+        return Err(TokenRejection::Invalid(revoked_error()));
     }
+    restored::check_token(context, &verified).map_err(TokenRejection::Invalid)?;
+    Ok(verified)
 }
 
 /// The failure for a revoked credential.
@@ -193,6 +201,7 @@ fn verify_cached(context: &ApiContext, token: &str) -> Result<VerifiedToken, Tok
     }
     // Such a token is not cached, so that it ends when the provider withdraws its key.
     if let Some(verified) = identities.oidc.as_ref().and_then(|oidc| oidc.verify(token)) {
+        let verified = restored::check_provider(context).and(verified);
         return verified.map_err(TokenRejection::Invalid);
     }
     let verified = verify_uncached(context, token, now_s, &view)?;

@@ -19,6 +19,7 @@ use super::{join, node_lease, stoa_routes};
 use crate::ambient;
 use crate::edge::agent_conditions::{self, agent_key};
 use crate::edge::archive_files;
+use crate::edge::auth::restored;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 use crate::heartbeats::LeaderRequest;
@@ -80,6 +81,9 @@ pub(super) async fn handle(
     // The agent then registers again.
     let deleted = || StatusError::not_found(&GroupResource::new(GROUP, "agents"), agent);
     let stored = stored.ok_or_else(deleted)?;
+    if let Some(copy) = &heartbeat.former_revocations {
+        Box::pin(restored::restore_revocations(context, copy)).await?;
+    }
     let ack = HeartbeatAck {
         servers: context.servers().await,
         cluster: context.store().cluster_id().to_string(),
@@ -87,6 +91,8 @@ pub(super) async fn handle(
         routing: codec::from_slice(&from_leader).ok(),
         holder: codec::from_slice(&from_leader).ok(),
         archives_version: archive_files::images::version(context),
+        revocations: (heartbeat.revocations_version)
+            .and_then(|known| restored::copy_revocations(context, known)),
     };
     if ack.holder.is_none() {
         node_lease::renew_if_due(context, agent);

@@ -49,7 +49,13 @@ pub(super) fn find(
     params: &Params,
 ) -> Option<ContainerLogTail> {
     let [namespace, name, uid] = ["namespace", "name", "uid"].map(|it| metadata::text(task, it));
-    let tail = log_tails::get(&context.store().view(), namespace, name, uid)?;
+    let tail = log_tails::get(
+        &context.store().view(),
+        context.engine.vault(),
+        namespace,
+        name,
+        uid,
+    )?;
     // No entry of a pilot's tail is the pilot's log.
     if task["spec"]["pilot"].is_object()
         || u64::from(tail.attempt) != agent_proxy::attempt(task, params).ok()?
@@ -71,6 +77,7 @@ pub(super) fn respond_for_row(
     let namespace = info.path.namespace.as_deref().unwrap_or_default();
     let tail = log_tails::get(
         &context.store().view(),
+        context.engine.vault(),
         namespace,
         &source.task,
         &source.uid,

@@ -28,6 +28,12 @@ pub async fn restore_differences(
         return Ok(found);
     }
 
+    let path = read::stoa_object(None, "recoverystates", RECOVERY_STATE_NAME);
+    let state: RecoveryState = read::get(client, &path).await?;
+    if state.spec.hold_credentials_before.is_some() {
+        found.push(RestoreDifference::of_credentials());
+    }
+
     let path = with_query(
         &read::stoa_collection(None, "volumes"),
         &[("labelSelector", HOLD_LABEL)],

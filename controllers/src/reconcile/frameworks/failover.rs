@@ -59,6 +59,15 @@ pub(super) struct ConnectionObservation {
     pub(super) at: UnixMillis,
 }
 
+/// Whether the servers refuse the credentials from before a restore, as far as this leader has seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum CredentialHold {
+    #[default]
+    None,
+    Active,
+    EndedAt(UnixMillis),
+}
+
 /// Decides the failover action for a framework.
 pub(super) fn decide(
     framework: &CachedFramework,
@@ -194,6 +203,24 @@ fn latest_reconnect(recovery: &RecoveryStatus, disconnected_at: UnixMillis) -> O
     };
     let causes = joined.iter().filter(is_cause);
     causes.map(reconnect_at).max()
+}
+
+/// Postpones a teardown while a restore holds the scheduler's credentials, and for its backoff after that.
+pub(super) fn await_credentials(
+    action: FailoverAction,
+    hold: CredentialHold,
+    now: UnixMillis,
+) -> FailoverAction {
+    if action != FailoverAction::Terminate {
+        return action;
+    }
+    match hold {
+        CredentialHold::None => action,
+        CredentialHold::Active => FailoverAction::Wait(None),
+        CredentialHold::EndedAt(at) => {
+            wait_until(at + RECONNECT_BACKOFF_MAX + RECONNECT_GRACE, now, action)
+        }
+    }
 }
 
 fn wait_until(at: UnixMillis, now: UnixMillis, then: FailoverAction) -> FailoverAction {

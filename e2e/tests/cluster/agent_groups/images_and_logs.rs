@@ -36,6 +36,11 @@ fn the_end_of_a_log_outlives_its_host_and_the_leader() {
             prints(&cluster, &format!("get pod/{name}"), "Completed").await?;
         }
         prints(&cluster, "get agents -o jsonpath=<{.items}>", "<[]>").await?;
+        stoa(&cluster, "secrets rotate").await?;
+        stoa(&cluster, "snapshot save all.stoa").await?;
+        let snapshot = std::fs::read(cluster.root().join("all.stoa"))?;
+        let snapshot = String::from_utf8_lossy(&snapshot);
+        assert!(snapshot.contains("/log-tails/") && !snapshot.contains(r#""lines":"#));
         let leader = cluster.leader().await?;
         cluster.kill(&leader).await?;
 

@@ -7,6 +7,7 @@ use manifests::kinds::recovery::{
     RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus, RestoreProgress,
 };
 use manifests::kinds::{Agent, AgentGroup};
+use store::backup::LostPeriod;
 
 use super::key_of;
 use crate::staged_txn::StagedTxn;
@@ -37,13 +38,21 @@ pub fn ensure_recorded(
         first_heartbeat_at: None,
         resumed_at: None,
     });
-    let metadata = match read::<RecoveryState>(staged, &key) {
-        Some(state) => state.metadata,
-        None => new_metadata(context, None, RECOVERY_STATE_NAME),
+    let (metadata, mut spec) = match read::<RecoveryState>(staged, &key) {
+        Some(state) => (state.metadata, state.spec),
+        None => (
+            new_metadata(context, None, RECOVERY_STATE_NAME),
+            RecoveryStateSpec::default(),
+        ),
     };
+    // Any credential may have been revoked or deleted in the time that was lost.
+    if is_restored && let Some(lost) = LostPeriod::read(staged.view()) {
+        let until = Timestamp::from_millisecond(lost.until_ms.cast_signed());
+        spec.hold_credentials_before = Some(MicroTime(until.unwrap_or(context.now)));
+    }
     let state = RecoveryState {
         metadata,
-        spec: RecoveryStateSpec {},
+        spec,
         status: Some(status.clone()),
     };
     put(staged, &key, &state);

@@ -203,3 +203,19 @@ fn framework_is_disconnected_when_its_servers_lease_expires() {
     });
     assert_eq!(away, [false, true]);
 }
+
+#[test]
+fn a_scheduler_whose_credentials_a_restore_holds_keeps_its_tasks() {
+    use FailoverAction::{Disconnect, Terminate, Wait};
+    let now = UnixMillis::from_ms(NOW);
+    let ended = |ago_s| CredentialHold::EndedAt(now - Span::from_secs(ago_s));
+    for (action, hold, expected) in [
+        (Terminate, CredentialHold::None, Terminate),
+        (Terminate, CredentialHold::Active, Wait(None)),
+        (Disconnect, CredentialHold::Active, Disconnect),
+        (Terminate, ended(309), Wait(Some(now + Span::from_secs(1)))),
+        (Terminate, ended(310), Terminate),
+    ] {
+        assert_eq!(await_credentials(action, hold, now), expected, "{hold:?}");
+    }
+}

@@ -1,0 +1,181 @@
+//! Keeps a restore from bringing credentials back (docs/decisions/105-restored-credentials.md): refuses
+//! users' older ones, and gets the lost Revocations from the agents.
+
+use std::cmp::Reverse;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
+use manifests::codec;
+use manifests::kinds::{GROUP, Revocation};
+use manifests::token::JoinRole;
+use manifests::wire::RevocationsCopy;
+use objects::status::StatusError;
+use objects::{keys, object};
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
+use serde_json::json;
+use store::backup::LostPeriod;
+
+use crate::ambient;
+use crate::authn::claims::POD_NAME_KEY;
+use crate::authn::restored::{CredentialCutoffs, older_than_restore};
+use crate::authn::revoked::PLURAL;
+use crate::authn::{self, VerifiedToken};
+use crate::edge::context::ApiContext;
+use crate::engine::write::WriteRequest;
+use crate::pki::CertIdentity;
+
+/// How many Revocations the agents keep. Each agent gets them all after a change, in about 80 KiB.
+const COPIED_MAX: usize = 256;
+
+const ASSOCIATED_DATA: &[u8] = b"revocations on an agent";
+
+/// Returns when the cluster was last restored, in Unix seconds.
+pub(super) fn restored_s(context: &ApiContext) -> Option<u64> {
+    LostPeriod::read(&context.store().view()).map(|lost| lost.until_ms / 1_000)
+}
+
+/// Returns whether something was issued before the latest restore.
+pub(super) fn is_older(context: &ApiContext, issued_s: u64) -> bool {
+    let started_s = context.authenticator.started_s;
+    issued_s < started_s && restored_s(context).is_some_and(|restored_s| issued_s < restored_s)
+}
+
+fn cutoffs(context: &ApiContext) -> CredentialCutoffs {
+    let Some(restored_s) = restored_s(context) else {
+        return CredentialCutoffs::default();
+    };
+    let store = context.store();
+    let stored = *context.authenticator.cutoffs.at(&store.view());
+    stored
+        .in_cluster(store.cluster_id(), restored_s)
+        .at_most(context.authenticator.started_s)
+}
+
+/// Checks a certificate. Agents and servers must go on working.
+///
+/// # Errors
+/// 401.
+pub(super) fn check_certificate(
+    context: &ApiContext,
+    certificate: &CertIdentity,
+) -> Result<(), StatusError> {
+    if certificate.user.is_component() {
+        return Ok(());
+    }
+    cutoffs(context).check(Some(certificate.issued_s))
+}
+
+/// Checks a token. Running Pods must go on working.
+///
+/// # Errors
+/// 401.
+pub(super) fn check_token(context: &ApiContext, token: &VerifiedToken) -> Result<(), StatusError> {
+    if token.user.extra.contains_key(POD_NAME_KEY) {
+        return Ok(());
+    }
+    // It admits one server, and the record of its use may be lost.
+    if authn::joiner_role(&token.user) == Some(JoinRole::Server)
+        && is_older(context, token.issued_s.unwrap_or(0))
+    {
+        return Err(older_than_restore());
+    }
+    cutoffs(context).check(token.issued_s)
+}
+
+/// Checks that the OIDC provider's tokens are accepted. It would give a new one at once to a user whose
+/// RoleBinding the restore has brought back.
+///
+/// # Errors
+/// 401.
+pub(super) fn check_provider(context: &ApiContext) -> Result<(), StatusError> {
+    cutoffs(context).check(None)
+}
+
+/// Returns the copy for an agent that has this version, unless that is current.
+pub(crate) fn copy_revocations(context: &ApiContext, known: u64) -> Option<RevocationsCopy> {
+    let version = context.engine.revoked().version();
+    if version == known {
+        return None;
+    }
+
+    let view = context.store().view();
+    let prefix = keys::resource_prefix(GROUP, PLURAL);
+    let mut newest = Vec::from_iter(view.prefix(&prefix));
+    newest.sort_by_key(|item| Reverse(item.create_revision));
+    let newest = newest.iter().take(COPIED_MAX);
+    let newest = newest.filter_map(|item| object::decode_as::<Revocation>(&item.value));
+    let newest = Vec::from_iter(newest.map(|revocation| Revocation {
+        metadata: ObjectMeta {
+            name: revocation.metadata.name,
+            uid: revocation.metadata.uid,
+            creation_timestamp: revocation.metadata.creation_timestamp,
+            generation: revocation.metadata.generation,
+            ..ObjectMeta::default()
+        },
+        spec: revocation.spec,
+    }));
+
+    let plain = json!(newest).to_string();
+    let roots = context.engine.vault().roots();
+    let (root_key, sealed) = roots.wrap(ASSOCIATED_DATA, plain.as_bytes())?;
+    Some(RevocationsCopy {
+        version,
+        root_key,
+        sealed: STANDARD.encode(sealed),
+    })
+}
+
+/// Creates the Revocations of an agent's copy that the restore has lost. Ignores the copy of an unrelated
+/// cluster.
+///
+/// # Errors
+/// The write fails.
+pub(crate) async fn restore_revocations(
+    context: &ApiContext,
+    copy: &RevocationsCopy,
+) -> Result<(), StatusError> {
+    let Some(lost) = LostPeriod::read(&context.store().view()) else {
+        return Ok(());
+    };
+    let mut revocations = open(context, copy).unwrap_or_default();
+    // If the snapshot lacks an older one, an administrator has deleted it.
+    let from_s = (lost.from_ms / 1_000).cast_signed();
+    revocations.retain(|revocation| {
+        let created = revocation.creation_timestamp();
+        created.is_some_and(|at| at.0.as_second() >= from_s)
+    });
+
+    let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
+        for revocation in &revocations {
+            restore_once(staged, revocation);
+        }
+        Ok(Vec::new())
+    };
+    let request = WriteRequest::internal(ambient::now(), ambient::seed());
+    context.engine.write(&request, &plan).await.map(drop)
+}
+
+fn open(context: &ApiContext, copy: &RevocationsCopy) -> Option<Vec<Revocation>> {
+    let sealed = STANDARD.decode(&copy.sealed).ok()?;
+    let roots = context.engine.vault().roots();
+    codec::from_slice(&roots.unwrap(&copy.root_key, ASSOCIATED_DATA, &sealed)?).ok()
+}
+
+/// Records the uid, so that no agent can bring the Revocation back after an administrator has deleted it.
+fn restore_once(staged: &mut StagedTxn, revocation: &Revocation) {
+    let uid = revocation.uid().unwrap_or_default();
+    let record = Bytes::from(format!("/restored-revocations/{uid}"));
+    if staged.read(&record).is_some() {
+        return;
+    }
+    staged.put(&record, json!({}));
+
+    let key = keys::object(GROUP, PLURAL, None, &revocation.name_any());
+    if staged.read(&key).is_none() {
+        staged.put(&key, json!(revocation));
+    }
+}
