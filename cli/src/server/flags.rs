@@ -100,8 +100,8 @@ pub(crate) struct Args {
     )]
     pub(super) token: Option<String>,
 
-    /// Directory of the cluster CA (ca.crt, ca.key), shared by replicas that start together
-    /// [default: DATA_DIR/pki]
+    /// Directory of the cluster CA (ca.crt, ca.key), shared by replicas that start together. Keys
+    /// in DATA_DIR/pki are moved there [default: DATA_DIR/pki]
     #[arg(
         long,
         env = "STOA_PKI_DIR",
