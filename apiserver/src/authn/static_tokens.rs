@@ -1,6 +1,8 @@
 //! Static tokens: a file with one line per token, `token,user,uid[,"group1,group2"]`, in the format
 //! of `kube-apiserver --token-auth-file`.
 
+use std::collections::HashMap;
+
 use objects::user::User;
 use ring::digest;
 
@@ -71,6 +73,17 @@ impl StaticTokens {
             table.lines.push((token, user));
         }
         Ok(table)
+    }
+
+    /// Keeps the tokens whose lines a malformed file still has. It adds none, because a line may be cut
+    /// short, or have its columns in another order.
+    pub(crate) fn retain_listed(&mut self, bytes: &[u8]) {
+        let text = manifests::decode::to_utf8(bytes);
+        let text = String::from_utf8_lossy(&text);
+        let valid = text.lines().filter_map(|line| Self::parse(line).ok());
+        let listed: HashMap<_, _> = valid.flat_map(|table| table.lines).collect();
+        self.lines
+            .retain(|(token, user)| listed.get(token) == Some(user));
     }
 
     /// The user of a token. Every line is compared in constant time.

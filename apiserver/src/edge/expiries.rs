@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use client::clock::Validity;
 use manifests::client_load::ServerWarning;
+use tokio::time::Instant;
 
 use super::context::ApiContext;
 use crate::ambient;
@@ -91,6 +92,22 @@ pub(crate) fn warnings(context: &ApiContext) -> Vec<ServerWarning> {
             name: context.store().status().name,
             message: behind.to_string(),
             advice: ClockBehind::ADVICE.to_owned(),
+        });
+    }
+
+    let tokens = context.authenticator.file.as_ref();
+    let certificate = context.expiries.files.get();
+    let problems = [
+        tokens.and_then(|file| file.problem(Instant::now())),
+        certificate.and_then(|files| files.problem()),
+    ];
+    for message in problems.into_iter().flatten() {
+        warnings.push(ServerWarning {
+            reason: "InvalidCredentialFile".to_owned(),
+            kind: "server".to_owned(),
+            name: context.store().status().name,
+            message,
+            advice: "correct the file; the server then reads it within a second".to_owned(),
         });
     }
     warnings

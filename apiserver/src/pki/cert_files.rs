@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::clock::Validity;
@@ -62,7 +62,16 @@ impl CertFiles {
         Validity::from_certificate(self.current().end_entity_cert().ok()?)
     }
 
+    /// Says why the files cannot replace the certificate that is in use.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.lock_fresh().problem.clone()
+    }
+
     fn current(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.lock_fresh().key)
+    }
+
+    fn lock_fresh(&self) -> MutexGuard<'_, LoadedCert> {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         if loaded.read_at.elapsed() >= READ_INTERVAL {
             loaded.read_at = Instant::now();
@@ -76,7 +85,7 @@ impl CertFiles {
                 Err(_known) => {}
             }
         }
-        Arc::clone(&loaded.key)
+        loaded
     }
 }
 

@@ -1,8 +1,9 @@
 //! The static token file, which is reloaded when it changes.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use std::{fs, io};
 
 use objects::user::User;
@@ -27,10 +28,15 @@ pub(crate) enum TokenFileLoadError {
     Line(#[from] TokenFileError),
 }
 
-/// Modification time and length, used to detect a change.
-type FileStamp = (Option<SystemTime>, u64);
+/// Detects a change. The modification time would not, because tools such as `rsync` preserve it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    changed: (i64, i64),
+    bytes: u64,
+}
 
-/// The file, and its last valid content.
+/// The file, and its tokens.
 #[derive(Debug)]
 pub(crate) struct TokenFile {
     path: PathBuf,
@@ -40,7 +46,9 @@ pub(crate) struct TokenFile {
 #[derive(Debug)]
 struct TokenFileState {
     table: StaticTokens,
-    stamp: FileStamp,
+    /// Unset while the file cannot be read.
+    stamp: Option<FileStamp>,
+    problem: Option<String>,
     checked_at: Instant,
     generation: u64,
 }
@@ -52,13 +60,14 @@ impl TokenFile {
     /// It cannot be read, or a line is malformed.
     pub(crate) fn open(path: PathBuf) -> Result<Self, TokenFileLoadError> {
         let stamp = file_stamp(&path)?;
-        let table = read(&path)?;
+        let table = StaticTokens::from_bytes(&fs::read(&path)?)?;
         let checked_at = Instant::now();
         Ok(Self {
             path,
             state: Mutex::new(TokenFileState {
                 table,
-                stamp,
+                stamp: Some(stamp),
+                problem: None,
                 checked_at,
                 generation: 0,
             }),
@@ -70,7 +79,12 @@ impl TokenFile {
         self.lock_fresh(now).table.user(token).cloned()
     }
 
-    /// A number that grows when the file changes.
+    /// Says why the file is not in effect as it is written.
+    pub(crate) fn problem(&self, now: Instant) -> Option<String> {
+        self.lock_fresh(now).problem.clone()
+    }
+
+    /// A number that grows when the tokens change.
     pub(crate) fn generation(&self, now: Instant) -> u64 {
         self.lock_fresh(now).generation
     }
@@ -84,22 +98,44 @@ impl TokenFile {
         state
     }
 
-    /// Reads the file if it has changed. A malformed file, perhaps half-written, changes nothing.
+    /// Reads the file if it has changed, or could not be read. Its owner may have removed a token, so only
+    /// those stay valid that it is known to list.
     fn refresh(&self, state: &mut TokenFileState) {
-        let changed = match file_stamp(&self.path) {
-            Ok(mark) if mark == state.stamp => return,
-            Ok(mark) => read(&self.path).map(|table| (mark, table)),
-            Err(error) => Err(error.into()),
+        let read = match file_stamp(&self.path) {
+            Ok(stamp) if Some(stamp) == state.stamp => return,
+            Ok(stamp) => fs::read(&self.path).map(|bytes| (stamp, bytes)),
+            Err(error) => Err(error),
         };
-        match changed {
-            Ok((mark, table)) => {
-                tracing::info!(path = %self.path.display(), "reloaded the static token file");
-                (state.stamp, state.table) = (mark, table);
-                state.generation += 1;
+        let path = self.path.display();
+        let mut table = StaticTokens::default();
+        state.stamp = read.as_ref().ok().map(|(stamp, _)| *stamp);
+        let problem = match read.map(|(_, bytes)| (StaticTokens::from_bytes(&bytes), bytes)) {
+            Ok((Ok(valid), _)) => {
+                tracing::info!(%path, "reloaded the static token file");
+                table = valid;
+                None
             }
-            Err(error) => {
-                tracing::warn!(path = %self.path.display(), %error, "cannot reload the static token file; keeping the previous tokens");
+            Ok((Err(error), bytes)) => {
+                table = state.table.clone();
+                table.retain_listed(&bytes);
+                Some(format!(
+                    "the token file {path} is invalid, so only the tokens of its unchanged lines work: {error}"
+                ))
             }
+            Err(error) => Some(format!(
+                "the token file {path} cannot be read, so none of its tokens work: {error}"
+            )),
+        };
+
+        if problem != state.problem
+            && let Some(problem) = &problem
+        {
+            tracing::warn!("{problem}");
+        }
+        state.problem = problem;
+        if table != state.table {
+            state.table = table;
+            state.generation += 1;
         }
     }
 }
@@ -109,11 +145,11 @@ fn file_stamp(path: &Path) -> io::Result<FileStamp> {
     if metadata.len() > BYTES_MAX {
         return Err(io::Error::other("larger than 4 MiB"));
     }
-    Ok((metadata.modified().ok(), metadata.len()))
-}
-
-fn read(path: &Path) -> Result<StaticTokens, TokenFileLoadError> {
-    Ok(StaticTokens::from_bytes(&fs::read(path)?)?)
+    Ok(FileStamp {
+        inode: metadata.ino(),
+        changed: (metadata.ctime(), metadata.ctime_nsec()),
+        bytes: metadata.len(),
+    })
 }
 
 #[cfg(test)]
@@ -121,31 +157,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_reloaded_but_malformed_files_are_ignored() {
+    fn no_removed_token_outlives_a_change_of_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.csv");
-        fs::write(&path, "t1,alice,1").unwrap();
+        fs::write(&path, "t1,ann,1\nt2,bob,2\nt3,eve,3,admins").unwrap();
         let file = TokenFile::open(path.clone()).unwrap();
-        let now = Instant::now();
-        let at = |pauses: u32, token: &str| {
-            file.user(token, now + CHECK_INTERVAL * pauses)
-                .map(|user| user.name)
-        };
-        assert_eq!(at(0, "t1").as_deref(), Some("alice"));
-        fs::write(&path, "t2,bob-the-second,1").unwrap();
-        assert_eq!(at(0, "t2"), None, "not looked at yet");
-        assert_eq!(at(2, "t2").as_deref(), Some("bob-the-second"));
-        assert_eq!(at(2, "t1"), None);
-        fs::write(&path, "t2").unwrap();
-        assert_eq!(
-            at(4, "t2").as_deref(),
-            Some("bob-the-second"),
-            "stays as it was"
-        );
-        fs::remove_file(&path).unwrap();
-        assert_eq!(at(6, "t2").as_deref(), Some("bob-the-second"));
+        let mut now = Instant::now();
+        for (content, valid, problem) in [
+            (Some("t1,ann,1\nt3,eve,3\nt4,joe,4\nt5"), "t1", "line 4"),
+            (Some("t1,ann,1\nt4,joe,4"), "t1 t4", ""),
+            (None, "", "tokens.csv cannot be read"),
+            (Some("t4,joe,4"), "t4", ""),
+        ] {
+            let generation = file.generation(now);
+            match content {
+                Some(text) => fs::write(&path, text).unwrap(),
+                None => fs::remove_file(&path).unwrap(),
+            }
+            now += CHECK_INTERVAL;
+
+            let mut tokens = vec!["t1", "t2", "t3", "t4"];
+            tokens.retain(|token| file.user(token, now).is_some());
+            assert_eq!(tokens.join(" "), valid, "{content:?}");
+            assert!(file.generation(now) > generation, "{content:?}");
+            let found = file.problem(now).unwrap_or_default();
+            assert!(found.contains(problem), "{found}");
+            assert_eq!(found.is_empty(), problem.is_empty(), "{found}");
+        }
         assert!(matches!(
-            TokenFile::open(path),
+            TokenFile::open(dir.path().join("missing")),
             Err(TokenFileLoadError::Io(_))
         ));
     }
