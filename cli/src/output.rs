@@ -8,6 +8,8 @@ pub(crate) mod go_template;
 
 pub(crate) mod grid;
 
+mod private;
+
 pub(crate) mod table;
 
 use crate::exit::CliResult;
@@ -16,11 +18,18 @@ use crate::stdio::{StdStream, escape_line};
 pub(crate) use crate::stdio::note;
 pub(crate) use format::OutputFormat;
 pub(crate) use grid::Grid;
+pub(crate) use private::{make_private, make_private_for};
 
 /// Prints text for people and a newline on standard output. Control characters are escaped, except
 /// for tabs and newlines.
 pub(crate) fn line(text: &str) -> CliResult {
     Ok(StdStream::Stdout.write_text(&format!("{text}\n"))?)
+}
+
+/// Like [`line`], for text with a credential.
+pub(crate) fn credential_line(text: &str) -> CliResult {
+    make_private()?;
+    line(text)
 }
 
 /// Prints each item as exactly one line: a newline in it is escaped too.

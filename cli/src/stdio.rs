@@ -5,7 +5,9 @@
 //! to a pipe or a file, which often ends on a terminal too.
 
 use std::borrow::Cow;
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
@@ -43,6 +45,11 @@ impl StdStream {
         };
         is_terminal && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
     }
+}
+
+/// Returns whatever is behind standard output, to read or change its mode.
+pub(crate) fn stdout_file() -> io::Result<File> {
+    Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }
 
 /// Prints text for people and a newline on standard error.

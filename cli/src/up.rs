@@ -283,10 +283,7 @@ impl UpSession<'_> {
             self.plan.url(0),
             self.plan.endpoints()
         ))?;
-        match console::create_link(cluster).await {
-            Ok(link) => output::line(&format!("  console     {link}"))?,
-            Err(failure) => output::warn(&[format!("no link to the console: {}", failure.text())]),
-        }
+        print_link(console::create_link(cluster).await)?;
         if let Some(library) = libmesos_path() {
             let library = quoted(&library);
             output::line(&format!(
@@ -377,4 +374,16 @@ impl UpSession<'_> {
             }
         }
     }
+}
+
+/// How the line with the console's link starts.
+const LINK_LABEL: &str = "  console     ";
+
+/// Prints the link to the console. The cluster also runs without one.
+fn print_link(link: CliResult<String>) -> CliResult {
+    match link.and_then(|link| output::make_private().map(|()| link)) {
+        Ok(link) => output::line(&format!("{LINK_LABEL}{link}"))?,
+        Err(failure) => output::warn(&[format!("no link to the console: {}", failure.text())]),
+    }
+    Ok(())
 }

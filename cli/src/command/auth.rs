@@ -234,7 +234,7 @@ async fn create_token(args: AuthTokenArgs, outer: &ConnectionFlags) -> CliResult
     });
     let response = cluster.fetch(CliRequest::post(path, &request)).await?;
     match response["status"]["token"].as_str() {
-        Some(token) => output::line(token),
+        Some(token) => output::credential_line(token),
         None => Err(CliError::new("the server's response contains no token")),
     }
 }

@@ -1,8 +1,9 @@
 //! `stoa console`: prints and opens a link that signs in to the web console, or lists the sessions.
 
+mod browser;
+
 use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use apiserver::authn::session::{ConsoleLink, ConsoleSession};
@@ -44,12 +45,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         return list(&cluster).await;
     }
     let link = create_link(&cluster).await?;
-    output::line(&link)?;
+    output::credential_line(&link)?;
     if std::io::stderr().is_terminal() {
         output::note("The link works once, for a minute.");
     }
-    if !args.no_open {
-        open(&link);
+    if !args.no_open
+        && let Err(failure) = browser::open(&link)
+    {
+        output::warn(&[format!("{}; open the link in a browser", failure.text())]);
     }
     Ok(())
 }
@@ -96,27 +99,6 @@ async fn accepts_connections(url: &str) -> bool {
     };
     let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
     matches!(connected, Ok(Ok(_)))
-}
-
-/// Starts the browser, and does not wait for it.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "starting the user's browser is the purpose of this command"
-)]
-fn open(link: &str) {
-    let browser = std::env::var("BROWSER").ok().filter(|own| !own.is_empty());
-    let browser = browser.unwrap_or_else(|| "xdg-open".to_owned());
-    let started = Command::new(&browser)
-        .arg(link)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    if let Err(error) = started {
-        output::warn(&[format!(
-            "cannot start {browser}: {error}; open the link in a browser"
-        )]);
-    }
 }
 
 async fn list(cluster: &ClusterConnection) -> CliResult {

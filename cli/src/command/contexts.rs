@@ -95,6 +95,9 @@ pub(crate) fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             raw,
             output,
         } => {
+            if raw {
+                output::make_private()?;
+            }
             let form = output.unwrap_or(OutputFormat::Yaml(ManagedFieldsVisibility::Shown));
             form.print(&view(loaded.kubeconfig, minify, raw)?, "config")
         }

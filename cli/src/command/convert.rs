@@ -38,6 +38,7 @@ pub(crate) fn run(args: &Args) -> CliResult {
     if let Some(form) = &args.output {
         return form.print(&format::list(&objects), "");
     }
+    objects.iter().try_for_each(output::make_private_for)?;
     let documents: Vec<_> = objects.iter().map(manifests::decode::to_yaml).collect();
     output::raw(documents.join("---\n").as_bytes())
 }

@@ -117,6 +117,9 @@ async fn print_raw(cluster: &ClusterConnection, path: &str) -> CliResult {
     if !path.starts_with('/') {
         return Err(CliError::usage("the path of --raw must start with /"));
     }
+    if path == apiserver::backup::PATH || path.split(['/', '?']).any(|part| part == "secrets") {
+        output::make_private()?;
+    }
     let body = cluster.stream(path).await;
     let mut body = body.map_err(|e| cluster.to_cli_error(e))?;
     while let Some(bytes) = body.try_next().await? {

@@ -89,7 +89,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let local_pki =
         (!names_cluster && local_pki.join("ca.key").is_file()).then(|| local_pki.to_path_buf());
     if let Some(dir) = create.pki_dir.or(local_pki) {
-        return output::line(&sign_locally(&dir, create.role, ttl_s)?);
+        return output::credential_line(&sign_locally(&dir, create.role, ttl_s)?);
     }
     let body = json!({"role": create.role.join_role().as_str(), "ttlSeconds": ttl_s});
     let response = connect
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         .fetch(CliRequest::post(PATH, &body))
         .await?;
     match response["status"]["token"].as_str() {
-        Some(token) => output::line(token),
+        Some(token) => output::credential_line(token),
         None => Err(CliError::new("the server's response contains no token")),
     }
 }

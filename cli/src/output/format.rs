@@ -88,6 +88,9 @@ impl OutputFormat {
 
     /// Prints an object. JSONPath output gets no trailing newline.
     pub(crate) fn print(&self, object: &Value, label: &str) -> CliResult {
+        if !matches!(self, Self::Wide | Self::Name) {
+            super::make_private_for(object)?;
+        }
         let text = self.render(object, label);
         match self {
             Self::JsonPath(template) => {
@@ -109,6 +112,7 @@ impl OutputFormat {
         if let Self::JsonPath(template) = self
             && template.is_for_one_object()
         {
+            objects.iter().try_for_each(super::make_private_for)?;
             let text: String = objects
                 .iter()
                 .map(|object| template.render(object))

@@ -82,7 +82,7 @@ fn join_command(args: &Args, api: &str) -> String {
         .filter_map(|(flag, value)| Some((flag, (*value)?)));
     let words = flags.map(|(flag, value)| format!(" {flag} {}", quoted(value)));
     format!(
-        "stoa server{} --token \"$(cat server-token)\"",
+        "STOA_TOKEN=$(cat server-token) stoa server{}",
         words.collect::<String>()
     )
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{ChildStdout, Command};
 
 use super::layout::UpDataDir;
-use super::{Args, START_TIMEOUT, agents, kubeconfig};
+use super::{Args, LINK_LABEL, START_TIMEOUT, agents, kubeconfig, print_link};
 use crate::apply::{self, Applied};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -99,7 +99,10 @@ async fn relay(from: Option<&mut BufReader<ChildStdout>>) -> CliResult<bool> {
         if line == READY_LINE {
             return Ok(true);
         }
-        output::line(&line)?;
+        match line.strip_prefix(LINK_LABEL) {
+            Some(link) => print_link(Ok(link.to_owned()))?,
+            None => output::line(&line)?,
+        }
     }
     Ok(false)
 }

@@ -37,6 +37,7 @@ fn output_suits_scripts_and_terminals() {
     succeed(dir, "create -f -", OBJECTS_WITH_CONTROL_TEXT);
     check_text_for_people_is_escaped(dir);
     check_other_output_is_unchanged(dir);
+    super::credentials::check(dir);
     up.interrupt();
 }
 

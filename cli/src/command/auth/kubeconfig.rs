@@ -63,6 +63,7 @@ fn parse_lifetime_s(text: &str) -> Result<i32, String> {
 
 /// Runs `auth kubeconfig`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    output::make_private()?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let (request, key) = pki::user_request(&args.user, &args.groups)
         .map_err(|error| CliError::usage(error.to_string()))?;

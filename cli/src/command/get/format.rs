@@ -59,6 +59,7 @@ impl GetFormat {
         match self {
             Self::Common(form) => form.print(object, label),
             Self::Columns(columns) => {
+                output::make_private_for(object)?;
                 for (_, path) in columns {
                     path.check_bounds(object)?;
                 }
@@ -74,6 +75,7 @@ impl GetFormat {
                 Ok(())
             }
             Self::Template(template) => {
+                output::make_private_for(object)?;
                 let mut text = Vec::new();
                 let rendered = template
                     .iter()
