@@ -35,7 +35,7 @@ pub(crate) struct MasterTlsSettings {
 impl MasterTlsSettings {
     /// Returns the settings, or `None` for plain HTTP. An `https://` address always gets TLS.
     ///
-    /// Mesos verifies only on request. A CA or an `https://` address counts as such a request here.
+    /// Unlike Mesos, it verifies by default. Otherwise any host on the way could get the password.
     pub(crate) fn from_variables(
         is_https: bool,
         variable: impl Fn(&str) -> Option<String>,
@@ -56,7 +56,7 @@ impl MasterTlsSettings {
         let ca_dir = text("CA_DIR");
         // Of the two spellings, `true` wins.
         let verifies = flag("VERIFY_SERVER_CERT")?.max(flag("VERIFY_CERT")?);
-        let verifies = verifies.unwrap_or(is_https || ca_file.is_some() || ca_dir.is_some());
+        let verifies = verifies.unwrap_or(true);
         let unused = WITHOUT_EFFECT.iter().filter(|name| text(name).is_some());
         let unused = unused.map(|name| format!("{PREFIX}{name} has no effect"));
         let unverified = (!verifies).then(|| {
@@ -93,7 +93,7 @@ mod tests {
         for (is_https, variables, verifies) in [
             (false, "", None),
             (false, "ENABLED=0 CA_FILE=ca", None),
-            (false, "ENABLED=1", Some(false)),
+            (false, "ENABLED=1", Some(true)),
             (false, "ENABLED=true CA_DIR=cas", Some(true)),
             (false, "ENABLED=1 VERIFY_CERT=1", Some(true)),
             (true, "VERIFY_CERT=1 VERIFY_SERVER_CERT=0", Some(true)),

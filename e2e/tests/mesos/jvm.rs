@@ -107,7 +107,9 @@ async fn run(jar: &Path) -> TestResult<()> {
     let wrong_ca = [ENABLED, (CA.0, "other/ca.crt")];
     let why = "invalid peer certificate";
     program.fails("fetch", &wrong_ca, why).await?;
-    let unverified = program.run("fetch", &[ENABLED]).await?;
+    program.fails("fetch", &[ENABLED], "certificate").await?;
+    let unverified = [ENABLED, ("LIBPROCESS_SSL_VERIFY_SERVER_CERT", "false")];
+    let unverified = program.run("fetch", &unverified).await?;
     assert!(unverified.stderr.contains("certificate is not verified"));
     assert_eq!(unverified.ok()?, "value: two\n");
     a_principal_needs_the_role(&program, &admin).await?;
