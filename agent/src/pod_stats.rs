@@ -62,6 +62,9 @@ const NETWORK_COLUMNS: [(&str, usize); 8] = [
     ("container_network_transmit_packets_dropped_total", 11),
 ];
 
+/// The `device` of the sums over all disks. Dashboards select the series whose device is below `/dev`.
+const ALL_DEVICES: &str = "/dev/all";
+
 pub(crate) const HELP: &str = "The kubelet's metric of this name.";
 
 impl CgroupStats {
@@ -82,6 +85,13 @@ impl CgroupStats {
             page.add(name, HELP, labels, throttled_ns as f64 / 1e9);
         }
         let usage = &self.usage;
+        let with_device = [[("device", ALL_DEVICES)].as_slice(), labels].concat();
+        for (name, bytes) in [
+            ("container_fs_reads_bytes_total", usage.read_bytes),
+            ("container_fs_writes_bytes_total", usage.written_bytes),
+        ] {
+            page.add(name, HELP, &with_device, bytes);
+        }
         for (name, value) in [
             (
                 "container_cpu_cfs_periods_total",
@@ -91,8 +101,6 @@ impl CgroupStats {
                 "container_cpu_cfs_throttled_periods_total",
                 self.first_of(&["nr_throttled"]),
             ),
-            ("container_fs_reads_bytes_total", Some(usage.read_bytes)),
-            ("container_fs_writes_bytes_total", Some(usage.written_bytes)),
             (
                 "container_memory_cache",
                 self.first_of(&["total_cache", "file"]),
@@ -291,6 +299,7 @@ mod tests {
         let pages = node.cadvisor() + &node.resource_metrics();
         for line in [
             r#"container_memory_rss{container="app",id="/kubepods/podu/c",image="a\"b",name="c",namespace="shop",pod="web"} 1024"#,
+            r#"container_fs_reads_bytes_total{device="/dev/all",id="/kubepods/podu",namespace="shop",pod="web"} 0"#,
             r#"container_network_transmit_bytes_total{id="/kubepods/podu",interface="eth0",namespace="shop",pod="web"} 20"#,
             r#"container_cpu_usage_seconds_total{container="app",namespace="shop",pod="web"} 1.5 0"#,
         ] {

@@ -66,13 +66,12 @@ async fn handle(State(access): State<Arc<KubeletAccess>>, request: Request) -> R
 
 /// Returns the status and the body for a request that the servers have refused or not answered.
 fn failure(error: &kube::Error) -> (StatusCode, String) {
-    let code = if let kube::Error::Api(status) = error {
-        status.code
+    let (code, cause) = if let kube::Error::Api(status) = error {
+        (status.code, status.message.clone())
     } else {
-        503
+        (503, client::error_chain(error))
     };
     let code = StatusCode::from_u16(code).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-    let cause = client::error_chain(error);
     if code != StatusCode::SERVICE_UNAVAILABLE {
         return (code, format!("{cause}\n"));
     }

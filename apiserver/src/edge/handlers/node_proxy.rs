@@ -4,6 +4,7 @@ use axum::response::Response;
 use http::{HeaderMap, Uri, header};
 use manifests::wire::{KUBELET_PAGES, PODS_PAGE};
 use objects::status::{GroupResource, StatusError};
+use objects::user::RequestAttributes;
 use objects::{keys, object};
 use serde::Deserialize;
 use serde_json::json;
@@ -24,6 +25,20 @@ struct PlacedPodSpecJson {
     node_name: String,
 }
 
+/// Returns the narrower permission that also allows this request, if it is for a node's Pods.
+pub(super) fn pods_permission(proxy: &RequestAttributes, uri: &Uri) -> Option<RequestAttributes> {
+    let is_proxy = (&*proxy.group, &*proxy.resource, &*proxy.subresource) == ("", "nodes", "proxy");
+    (is_proxy && page_name(uri) == &PODS_PAGE[1..]).then(|| RequestAttributes {
+        subresource: "pods".to_owned(),
+        ..proxy.clone()
+    })
+}
+
+fn page_name(uri: &Uri) -> &str {
+    let page = uri.path().splitn(7, '/').nth(6);
+    page.unwrap_or_default().trim_end_matches('/')
+}
+
 pub(super) async fn handle(
     context: &ApiContext,
     info: &RequestInfo,
@@ -42,12 +57,7 @@ pub(super) async fn handle(
     let view = context.store().view();
     view.revision_of(&keys::object("", "nodes", None, name))
         .ok_or_else(|| StatusError::not_found(&nodes, name))?;
-    let wanted = uri
-        .path()
-        .splitn(7, '/')
-        .nth(6)
-        .unwrap_or_default()
-        .trim_end_matches('/');
+    let wanted = page_name(uri);
     let (page, _) = KUBELET_PAGES
         .into_iter()
         .find(|(page, _)| page[1..] == *wanted)

@@ -50,7 +50,7 @@ async fn check_monitor(
     client: &IsolationClient,
 ) -> TestResult<()> {
     let rules = json!([
-        {"apiGroups": [""], "resources": ["nodes/metrics", "nodes/proxy"], "verbs": ["get"]},
+        {"apiGroups": [""], "resources": ["nodes/metrics", "nodes/pods"], "verbs": ["get"]},
         {"apiGroups": [""], "resources": ["namespaces"], "verbs": ["create"]},
     ]);
     let metadata = json!({"name": "monitor"});
@@ -85,7 +85,7 @@ async fn check_monitor(
     for (request, expected) in [
         (
             IsolationRequest::get("/api/v1/nodes/a1/proxy/v1/usage".to_owned()),
-            404,
+            403,
         ),
         (
             IsolationRequest::get("/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas".to_owned()),
