@@ -113,10 +113,14 @@ adminTest(
     // The dry run cannot check the objects of a new Namespace. The first error stops the rest.
     const stopped = [
       { apiVersion: "v1", kind: "Namespace", metadata: { name: "stopped" } },
-      ...["Not_Valid", "after"].map((name) => ({
+      ...[
+        { kind: "ResourceQuota", name: "none", spec: { hard: { secrets: "0" } } },
+        { kind: "Secret", name: "denied" },
+        { kind: "ConfigMap", name: "after" },
+      ].map(({ name, ...rest }) => ({
         apiVersion: "v1",
-        kind: "ConfigMap",
         metadata: { name, namespace: "stopped" },
+        ...rest,
       })),
     ];
     await page
@@ -124,7 +128,7 @@ adminTest(
       .fill(stopped.map((it) => JSON.stringify(it)).join("\n---\n"));
     await button(page, "Dry run").click();
     await button(page, "Apply").click();
-    await shows(row(page, "after"), "skipped");
+    await shows(region(page, "Results"), /after.*skipped/);
 
     const job =
       "apiVersion: batch/v1\nkind: Job\nmetadata: {name: j}\nspec: {activeDeadlineSeconds: 9007199254740993}";

@@ -79,8 +79,6 @@ async fn a_transaction_stores_ten_thousand_ordinary_tasks() {
     }));
 
     let bundle = json!({"operations": operations});
-    let failure = fixture.transaction(bundle.clone()).await.unwrap_err();
-    assert_eq!(failure.code(), 413, "{failure}");
     let params = objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
     fixture
         .transaction_with(fixture.user.clone(), params, bundle)
@@ -92,6 +90,25 @@ async fn a_transaction_stores_ten_thousand_ordinary_tasks() {
     assert!(new["metadata"]["managedFields"].is_null());
     let old = fixture.get("configmaps", "old").await.unwrap();
     assert!(old["metadata"]["managedFields"].is_array());
+}
+
+#[tokio::test]
+#[ignore = "system tier: large input"]
+async fn a_transaction_keeps_its_managed_fields_unless_it_gives_them_up() {
+    let fixture = EngineFixture::start_with_exact(StoreLimits::default()).await;
+    // 10 MB of keys, which managedFields repeat.
+    let data = Value::from_iter((0..2_000).map(|n| (format!("{n:0250}"), "")));
+    let operations = Value::from_iter((0..20).map(|n| {
+        let body = json!({"metadata": {"name": format!("c{n}")}, "data": data});
+        json!({"verb": "create", "apiVersion": "v1", "resource": "configmaps", "namespace": "default", "body": body})
+    }));
+    let bundle = json!({"operations": operations});
+
+    let failure = fixture.transaction(bundle.clone()).await.unwrap_err();
+    assert_eq!(failure.code(), 413, "{failure}");
+    let params = objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
+    let result = fixture.transaction_with(fixture.user.clone(), params, bundle);
+    result.await.unwrap();
 }
 
 #[tokio::test]
