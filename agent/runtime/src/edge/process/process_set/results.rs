@@ -1,6 +1,8 @@
 //! Makes a container's success durable before it is recorded. Nothing runs a container again once
 //! it has succeeded, so a power cut must not lose what it wrote.
 
+mod sandbox;
+
 use std::io;
 use std::path::Path;
 
@@ -18,12 +20,14 @@ pub(in crate::edge::process) const SYNC_FAILED_CODE: i32 = 74;
 
 impl SupervisedRun<'_> {
     /// Call it when a container has exited with 0. Returns a message if that is no success.
-    pub(super) fn sync_results(&self, index: usize) -> Result<(), String> {
+    pub(super) fn sync_results(&mut self, index: usize) -> Result<(), String> {
         let name = &self.containers[index].plan.name;
         let run = self.spec.container_spec.as_ref();
         if self.is_interrupted() || run.is_some_and(|run| !completes(run, name)) {
             return Ok(());
         }
+        // The logs are results too, and their pipes may still hold the last lines.
+        self.pump.flush(index);
         // Without this record, a command that exits with 0 on SIGTERM would count as finished.
         let _best_effort = self.dir.sync_kill_record();
         sync_result_files(self.dir, self.spec)
@@ -31,20 +35,17 @@ impl SupervisedRun<'_> {
     }
 }
 
-/// Makes a run's writes durable that may be read after a reboot: those to its volumes, and the files
-/// that `stoa cp` fetches as its results.
+/// Makes a run's writes durable that may be read after a reboot: those to its volumes, and the logs
+/// and files of its sandbox.
 ///
 /// # Errors
 /// A message for the task's status.
 pub fn sync_result_files(dir: &RunDir, spec: &RunSpec) -> Result<(), String> {
     let run = spec.container_spec.as_ref();
-    let submission = run.and_then(|run| run.submission.as_deref());
     let synced = if spec.is_pilot() {
         sync_file_system(&dir.all_index_files())
-    } else if submission.is_some_and(|submission| submission.files.is_some()) {
-        sync_file_system(&spec.sandbox)
     } else {
-        Ok(())
+        sandbox::sync(&spec.sandbox)
     };
     synced.map_err(|error| format!("the sandbox has lost writes: {error}"))?;
 
