@@ -41,6 +41,8 @@ pub mod launches;
 
 pub mod uploads;
 
+pub mod ended_work;
+
 pub mod read;
 
 pub mod authorize;

@@ -244,7 +244,7 @@ pub fn check_quota(
     let [total, used, limit] = [total, used, limit].map(Milli::bytes_text);
     Err(StatusError::forbidden_text(format!(
         "exceeded quota: the uploads of namespace {namespace:?} take {used}, would take {total} with \
-         this one, and may take {limit}; send less, delete those of ended work (`stoa get uploads`, \
+         this one, and may take {limit}; send less, delete yours of ended work (`stoa get uploads`, \
          `stoa delete upload NAME`), or have {} raised in the namespace's ResourceQuota",
         Upload::QUOTA_ENTRY
     )))

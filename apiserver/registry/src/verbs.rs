@@ -37,6 +37,8 @@ pub mod paired;
 
 pub mod upload_collection;
 
+mod upload_deletion;
+
 pub mod collection;
 
 pub mod sweep;

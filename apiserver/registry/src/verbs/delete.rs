@@ -8,7 +8,7 @@ use objects::status::{self, GroupResource, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, ResultBody, paired, versions};
+use super::{PlannedResult, ResultBody, paired, upload_deletion, versions};
 use crate::kinds::{self, ObjectDeletion};
 use crate::plugins::workload;
 use crate::staged_txn::StagedTxn;
@@ -27,9 +27,9 @@ pub fn run(
 ) -> Result<PlannedResult, StatusError> {
     let old = versions::existing(staged, write, context)?;
     check_preconditions(write, options, &old)?;
-    if let Some(text) =
-        (kinds::strategy(write.resource.id()).deletion_problem)(staged, write, context.user)
-    {
+    let problem =
+        (kinds::strategy(write.resource.id()).deletion_problem)(staged, write, context.user);
+    if let Some(text) = problem.or_else(|| upload_deletion::problem(staged, write, context.user)) {
         return Err(write.resource.forbidden(&old, text));
     }
     let warnings = admit::delete(staged, write, context, &old)?;

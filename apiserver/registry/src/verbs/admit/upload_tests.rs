@@ -10,13 +10,14 @@ use objects::keys;
 use objects::user::User;
 use serde_json::{Value, json};
 
-use super::fixture::{AdmissionFixture, object};
+use super::fixture::{AdmissionFixture, object, object_write};
 use crate::authorize::Authorizer;
 use crate::uploads::{
     InvalidUpload, UploadIndex, ensure_created, name, names_in, sha256, update_status, validate,
 };
 use crate::verbs::upload_collection::CollectionCause::{self, FullQuota, Timer};
 use crate::verbs::upload_collection::{self, CollectionStep};
+use crate::write::{Options, WriteAction};
 
 const MIB: u32 = 1 << 20;
 
@@ -198,6 +199,28 @@ fn work_needs_a_whole_upload_and_an_item_for_each_index() {
     }
     become_tenant(&mut fixture, "bob");
     fixture.create(&array(&items, "1-3")).unwrap();
+}
+
+#[test]
+fn nobody_deletes_an_upload_under_unfinished_work_and_no_colleague_under_ended_work() {
+    let mut fixture = cluster();
+    let name = send(&mut fixture, UploadContent::Files);
+    let upload = json!({"kind": "Upload", "metadata": {"name": name}});
+    let write = object_write(WriteAction::Delete(Options::default()), "", &upload);
+    let delete_as = |fixture: &AdmissionFixture, user: &str| {
+        let mut fixture = fixture.clone();
+        become_tenant(&mut fixture, user);
+        fixture.plan(|staged, context| Ok(crate::verbs::run(staged, &write, context)?.warnings))
+    };
+    delete_as(&fixture, "bob").unwrap();
+
+    fixture.create(&task(&json!({"files": name}))).unwrap();
+    assert_refused(delete_as(&fixture, "ann"), "has not ended");
+
+    let kill = object("Task", json!({"killed": true}));
+    fixture.patch("", &kill).unwrap();
+    assert_refused(delete_as(&fixture, "bob"), "only its sender");
+    delete_as(&fixture, "ann").unwrap();
 }
 
 fn plan_after(
