@@ -262,7 +262,7 @@ class Round:
 
     def check_files(self, ends: set[str]) -> None:
         target = self.directory / "fetched"
-        self.cluster.stoa(*TENANT, "cp", f"{self.name}:result", str(target))
+        self.cluster.stoa(*TENANT, "cp", f"{self.name}:result", str(target), "--allow-incomplete")
         for index in range(5, self.count + 1, 5):
             text = (target / str(index) / "result").read_text().strip()
             if text not in ends or not text.startswith(f"end {index}-"):

@@ -55,6 +55,9 @@ struct ClaimArchiveFlags {
     /// The archive; - is standard output or standard input
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
+    /// Exit with 0 if device nodes, setuid bits or attributes of the host are left out
+    #[arg(long)]
+    allow_incomplete: bool,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -66,6 +69,8 @@ pub(super) struct ClaimTransfer {
     /// `export` or `import`.
     verb: &'static str,
     bytes: Cell<u64>,
+    /// The agent has completed it, but has left something out.
+    has_omissions: Cell<bool>,
     interrupted: CancellationToken,
 }
 
@@ -113,6 +118,7 @@ impl ClaimTransfer {
             name,
             verb,
             bytes: Cell::new(0),
+            has_omissions: Cell::new(false),
             interrupted,
         }
     }
@@ -147,6 +153,27 @@ impl ClaimTransfer {
             "cannot {} claim {}: {reason}",
             self.verb, self.name
         ))
+    }
+
+    pub(super) const fn has_omissions(&self) -> bool {
+        self.has_omissions.get()
+    }
+
+    /// Fails if a transfer that has completed has left something out. `flag` would allow that.
+    pub(super) fn check_whole(&self, flag: &str) -> CliResult {
+        if !self.has_omissions.get() {
+            return Ok(());
+        }
+        let Self { verb, name, .. } = self;
+        let problem = format!("the {verb} of claim {name} lacks what the warnings name");
+        Err(CliError::new(problem).hint(format!("all else is there; to accept that, pass {flag}")))
+    }
+
+    fn conclude(&self, allow_incomplete: bool) -> CliResult {
+        if allow_incomplete {
+            return Ok(());
+        }
+        self.check_whole("--allow-incomplete")
     }
 
     fn refusal(&self, error: ApiRequestError) -> CliError {
@@ -190,7 +217,10 @@ impl ClaimTransfer {
                 ChannelFrame::Data(ERROR, status) => {
                     return match ExecResult::parse(&status) {
                         ExecResult::Failed(message) => Err(self.failure(&message)),
-                        ExecResult::Exit(_) => out.flush().await.map_err(unwritable),
+                        ExecResult::Exit(code) => {
+                            self.has_omissions.set(code != 0);
+                            out.flush().await.map_err(unwritable)
+                        }
                     };
                 }
                 ChannelFrame::Data(..) | ChannelFrame::End(_) => {}

@@ -21,7 +21,6 @@ use super::task_stream::{self, CHUNK_BYTES, QUEUE_CHUNKS, TaskStream};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::output;
 use copy_path::CopyPath;
 
 /// Flags of `cp`.
@@ -43,6 +42,9 @@ pub(crate) struct Args {
     /// Container name [default: a Pod's default container, or the first main one]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
+    /// For an array: only warn of indexes without a success or without the path, and of older files
+    #[arg(long)]
+    allow_incomplete: bool,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -66,7 +68,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match (CopyPath::parse(&args.from), CopyPath::parse(&args.to)) {
         (CopyPath::InTask(word, path), CopyPath::Local(to)) => {
             if let Some(array) = Box::pin(array::find(&cluster, word)).await? {
-                return Box::pin(array.download(&cluster, path, to)).await;
+                return Box::pin(array.download(&cluster, path, to, args.allow_incomplete)).await;
             }
             match Box::pin(locate(&cluster, word)).await? {
                 LastRun::Task(task) => Box::pin(peer(task).download(path, to)).await,
@@ -343,11 +345,11 @@ impl Drop for CopyStagingDir {
 fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
     // The link does not bring its target's data, so the local file would just be lost.
     if from.is_symlink() && to.is_file() && !to.is_symlink() {
-        output::warn(&[format!(
-            "keeping {}, which is a symlink in the task",
+        let message = format!(
+            "{} is a symlink in the task, and a file here; remove it first",
             to.display()
-        )]);
-        return Ok(());
+        );
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
     }
     if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {
         return fs::rename(from, to);
@@ -361,11 +363,14 @@ fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
         );
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
     }
+    // One entry that cannot be moved does not keep the others back.
+    let mut moved = Ok(());
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        move_into_place(&entry.path(), &to.join(entry.file_name()))?;
+        let own = move_into_place(&entry.path(), &to.join(entry.file_name()));
+        moved = moved.and(own);
     }
-    Ok(())
+    moved
 }
 
 /// Adapts a channel of chunks to `Read`.
@@ -437,7 +442,8 @@ mod tests {
         fs::write(at("c/inner/file"), "old").unwrap();
         fs::write(at("c/other"), "stays").unwrap();
         fs::write(at("c/link"), "stays").unwrap();
-        unpack(archive(&at("a"), "a"), "a", &at("c")).unwrap();
+        let kept = unpack(archive(&at("a"), "a"), "a", &at("c")).unwrap_err();
+        assert!(kept.to_string().contains("c/link is a symlink"), "{kept}");
         assert_eq!(fs::read_to_string(at("c/link")).unwrap(), "stays");
         assert_eq!(fs::read_to_string(at("c/inner/file")).unwrap(), "new");
         assert_eq!(fs::read_to_string(at("c/other")).unwrap(), "stays");

@@ -260,6 +260,16 @@ async fn move_claim(cluster: &TestCluster, client: &Client, from: &str) -> TestR
         archive
     );
 
+    // No container could have set this attribute.
+    let mut special = tar::Builder::new(Vec::new());
+    special.append_pax_extensions([("SCHILY.xattr.trusted.a", &b"1"[..])])?;
+    special.append_path_with_name(cluster.root().join("none.tar"), "file")?;
+    std::fs::write(cluster.root().join("special.tar"), special.into_inner()?)?;
+    let refused = import("special.tar --overwrite").await?.expect_failure()?;
+    assert!(refused.contains("pass --allow-incomplete"), "{refused}");
+    let allowed = import("special.tar --overwrite --allow-incomplete");
+    allowed.await?.ok()?;
+
     std::fs::remove_dir_all(cluster.data_dir(to).join("persistent"))?;
     import("rows.tar").await?.ok()?;
     launch(client, "moved", "test -s data/rows", "0.1").await?;

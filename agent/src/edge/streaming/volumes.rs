@@ -59,7 +59,8 @@ async fn handle(
                 };
                 let result = done.map_or_else(
                     |error| ExecResult::Failed(error.to_string()),
-                    |()| ExecResult::Exit(0),
+                    // As with tar, 1 means that it has completed, but has left something out.
+                    |omitted| ExecResult::Exit((omitted > 0).into()),
                 );
                 // The client may have disconnected or stopped reading.
                 let _sent = timeout(STALL_TIMEOUT, client.send_frame(&result.to_frame())).await;
@@ -76,7 +77,7 @@ async fn serve(
     wanted: TransferRequest,
     client: &StreamingClient,
     reader: &mut WebSocketReader,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     volumes.wait_for_creation(&wanted.uid).await;
     let direction = wanted.direction;
     let (input, chunks) = mpsc::channel(QUEUE_MESSAGES);
@@ -131,12 +132,13 @@ fn disconnected() -> io::Error {
     io::Error::new(ErrorKind::BrokenPipe, "the client has disconnected")
 }
 
+/// Returns the number of omissions.
 fn transfer(
     volumes: &PersistentVolumes,
     wanted: TransferRequest,
     chunks: mpsc::Receiver<Option<Bytes>>,
     frames: &mpsc::Sender<ChannelFrame>,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     info!(volume = wanted.uid, direction = ?wanted.direction, "transferring a persistent volume");
     let report = |line: String| drop(frames.blocking_send(ChannelFrame::Data(STDERR, line.into())));
     let mut omitted = 0;
@@ -159,7 +161,7 @@ fn transfer(
     if omitted > WARNINGS_MAX {
         report(format!("warning: left out {} more", omitted - WARNINGS_MAX));
     }
-    Ok(())
+    Ok(omitted)
 }
 
 struct QueuedInput {

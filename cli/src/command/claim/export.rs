@@ -36,18 +36,17 @@ pub(in crate::command) struct ExportConsistencyFlags {
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let file = args.archive.file().map(Path::to_owned);
     check_destination(file.as_deref(), args.overwrite)?;
+    let allow_incomplete = args.archive.allow_incomplete;
     let transfer = args.archive.connect("export", outer).await?;
     match file {
-        Some(file) => save(&transfer, &args.consistency, &file).await,
+        Some(file) => save(&transfer, &args.consistency, &file).await?,
         None => {
-            transfer
-                .with_progress(
-                    None,
-                    download(&transfer, &args.consistency, tokio::io::stdout()),
-                )
-                .await
+            crate::output::make_private()?;
+            let work = download(&transfer, &args.consistency, tokio::io::stdout());
+            transfer.with_progress(None, work).await?;
         }
     }
+    transfer.conclude(allow_incomplete)
 }
 
 /// Exports the claim to a file.

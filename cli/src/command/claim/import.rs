@@ -36,6 +36,7 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let (mut input, total) = open(args.archive.file()).await?;
     // An export at the other end of a pipe may take long to start, or fail.
     let first = read_chunk(&mut input).await?;
+    let allow_incomplete = args.archive.allow_incomplete;
     let transfer = args.archive.connect("import", outer).await?;
     if first.is_empty() {
         return Err(transfer.failure("the archive is empty"));
@@ -53,7 +54,8 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         session = dial(&transfer, &query).await?;
     }
     let session = session.ok_or_else(|| transfer.failure("it is still Pending"))?;
-    upload(&transfer, session, first, input, total).await
+    upload(&transfer, session, first, input, total).await?;
+    transfer.conclude(allow_incomplete)
 }
 
 /// What an import does if the claim has files.

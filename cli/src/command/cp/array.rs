@@ -117,12 +117,13 @@ impl ArraySource {
         })
     }
 
-    /// Copies all that can be read to `TO/INDEX`. Fails afterwards if a success is missing.
+    /// Copies all that can be read to `TO/INDEX`. Fails afterwards if an index is missing.
     pub(super) async fn download(
         mut self,
         cluster: &ClusterConnection,
         path: &str,
         to: &Path,
+        allow_incomplete: bool,
     ) -> CliResult {
         let (unpacked, transfer) = Box::pin(self.transfer(cluster, path, to)).await?;
         let count = unpacked.copied.count();
@@ -132,14 +133,6 @@ impl ArraySource {
                 "copied {count} of {all} indexes to {}",
                 to.display()
             ))?;
-        }
-        if let Some(example) = &unpacked.stale_example {
-            output::warn(&[format!(
-                "the directories of {} also have files that their last success lacks, such as {}; \
-                 remove those, or copy to a new directory",
-                self.named(&unpacked.stale),
-                example.display()
-            )]);
         }
         transfer?;
 
@@ -157,7 +150,17 @@ impl ArraySource {
                 .union(&work::succeeded_indexes(&decode(&job)?));
         }
         let flag = cluster.namespace_flag(&cluster.namespace);
-        self.conclude(&unpacked, &lost, path, &flag)
+        let mut errors = self.failures(&unpacked, &lost, &flag);
+        let differences = self.differences(&unpacked, &lost, path, &flag);
+        if allow_incomplete && count > 0 {
+            output::warn(&differences);
+        } else {
+            errors.extend(differences);
+        }
+        if errors.is_empty() {
+            return Ok(());
+        }
+        Err(CliError::new(errors.join("\n  ")))
     }
 
     /// Returns what has arrived, and whether that is all.
@@ -205,16 +208,46 @@ impl ArraySource {
         ))
     }
 
-    /// Warns of the indexes that have nothing to copy, and fails for those that the user must expect.
-    fn conclude(
+    /// Describes what the array lacks, or the target has too much. The user may accept that.
+    fn differences(
         &self,
         unpacked: &UnpackedIndexes,
         lost: &IndexSet,
         path: &str,
         flag: &str,
-    ) -> CliResult {
+    ) -> Vec<String> {
+        let mut lines = Vec::new();
+        let waiting = self.indexes.without(&unpacked.answered()).without(lost);
+        if !waiting.is_empty() {
+            lines.push(format!(
+                "no run of {} has succeeded; see `stoa runs {}{flag}`",
+                self.named(&waiting),
+                self.work
+            ));
+        }
+        // A run that has written no file has an empty sandbox, and nothing of that is missing.
+        let is_sandbox = path.trim_matches(['.', '/']).is_empty();
+        if !unpacked.empty.is_empty() && (!is_sandbox || unpacked.copied.is_empty()) {
+            lines.push(format!(
+                "the last success of {} has left nothing at {path}: only what a run creates or \
+                 changes in its sandbox is kept",
+                self.named(&unpacked.empty)
+            ));
+        }
+        if let Some(example) = &unpacked.stale_example {
+            lines.push(format!(
+                "the directories of {} also have files that their last success lacks, such as {}; \
+                 remove those, or copy to a new directory",
+                self.named(&unpacked.stale),
+                example.display()
+            ));
+        }
+        lines
+    }
+
+    /// Describes the successes that were not copied.
+    fn failures(&self, unpacked: &UnpackedIndexes, lost: &IndexSet, flag: &str) -> Vec<String> {
         let mut errors = Vec::new();
-        let mut warnings = Vec::new();
         for (indexes, cause) in &unpacked.failures {
             errors.push(format!("cannot copy {}: {cause}", self.named(indexes)));
         }
@@ -231,29 +264,6 @@ impl ArraySource {
             ));
         }
 
-        let is_nothing = unpacked.copied.is_empty();
-        let waiting = self.indexes.without(&unpacked.answered()).without(lost);
-        if !waiting.is_empty() {
-            let line = format!(
-                "no run of {} has succeeded; see `stoa runs {}{flag}`",
-                self.named(&waiting),
-                self.work
-            );
-            if is_nothing || self.is_listed {
-                errors.push(line);
-            } else {
-                warnings.push(line);
-            }
-        }
-        if !unpacked.empty.is_empty() {
-            let empty = self.named(&unpacked.empty);
-            let line = format!("the last success of {empty} has left nothing at {path}");
-            if is_nothing {
-                errors.push(line + ": only what a run creates or changes in its sandbox is kept");
-            } else {
-                warnings.push(line);
-            }
-        }
         let repeated = unpacked.copied.without(&self.succeeded);
         if !repeated.is_empty() {
             errors.push(format!(
@@ -261,12 +271,7 @@ impl ArraySource {
                 self.named(&repeated)
             ));
         }
-
-        output::warn(&warnings);
-        if errors.is_empty() {
-            return Ok(());
-        }
-        Err(CliError::new(errors.join("\n  ")))
+        errors
     }
 
     fn named(&self, indexes: &IndexSet) -> String {

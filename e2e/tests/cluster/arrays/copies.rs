@@ -24,6 +24,12 @@ fn an_arrays_files_come_from_each_agent_that_can_be_reached() {
         assert_eq!(cluster.stoa(&array).await?.code, Some(1));
 
         let some = cluster.stoa(&["cp", "scan:out", "all"]).await?;
+        assert_eq!(
+            (some.code, text("all/2/out/text")?),
+            (Some(1), "2\n".into())
+        );
+        let allowed = ["cp", "scan:out", "all", "--allow-incomplete"];
+        let some = cluster.stoa(&allowed).await?;
         assert!(some.stderr.contains("no run of scan_3,4"), "{some:?}");
         assert_eq!(some.ok()?, "copied 2 of 4 indexes to all\n");
         stoa(&cluster, "cp scan_3:out/text failed").await?;

@@ -11,7 +11,7 @@ use tar::EntryType;
 
 use super::{
     CAPABILITY, CHECKSUM_PREFIX, COMMENT, ChecksumStream, FIRST_COMMENT, OmissionSink,
-    XATTR_PREFIX, at, is_volume_xattr,
+    SELINUX_LABEL, XATTR_PREFIX, at, is_volume_xattr,
 };
 use crate::edge::layer_dir::LayerDir;
 use crate::edge::tar_reader::{BLOCK_BYTES, TarEntry, TarReader};
@@ -119,7 +119,7 @@ fn restrict(
             attributes
                 .xattrs
                 .push((name.replace("%3D", "=").replace("%25", "%"), value));
-        } else {
+        } else if name != SELINUX_LABEL {
             omit(
                 &entry.path,
                 &format!("the attribute {}", name.escape_debug()),
