@@ -27,7 +27,7 @@ from pathlib import Path
 
 from hosts import boot_host, create_network, wait
 from local_cluster import IMAGE_SCRIPT, Json
-from restore import attempt, main, sh
+from restore import attempt, code_blocks, main, sh
 from restore_namespace import prepare_nightly_backup
 
 JUMP_DAYS = 25
@@ -207,6 +207,7 @@ class Users:
 
     def install(self, operator: Operator) -> None:
         prepare_nightly_backup()
+        sh(code_blocks("backups.md", "Back up a namespace every night")[1])
         sh(f"""'{IMAGE_SCRIPT}' image >/dev/null; tar -C image -c . | stoa image load - --name box:1
             stoa create tenant shop --user jane --security-level privileged
             stoa create secret generic backup -n shop --from-file key=shop.key --from-file rclone.conf

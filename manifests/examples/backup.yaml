@@ -51,7 +51,7 @@ spec:
               volumeMounts: &mounts
                 - {name: config, mountPath: /config}
                 - {name: scratch, mountPath: /scratch}
-              # The files of all claims must fit.
+              # The files of all claims, and the results of ended work, must fit.
               resources: &resources
                 requests: {ephemeral-storage: 1Gi}
                 limits: {ephemeral-storage: 10Gi}

@@ -5,13 +5,14 @@ mod manifest;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{GROUP, Task, VolumeObject};
+use manifests::codec;
+use manifests::kinds::{GROUP, VolumeObject};
 use manifests::storage::VOLUME_NAMESPACE;
-use manifests::{codec, lifecycle};
 use objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
 use objects::{keys, metadata, object};
+use registry::ended_work::has_finished;
 use registry::uploads;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -42,15 +43,18 @@ const FIRST: [ExportedResource<'_>; 12] = [
     (GROUP, "reservations"),
 ];
 
-/// Admission then refuses such work, so it never runs without them.
-const LACKS_UPLOADS: &str =
-    "the files or items that were sent for these are not saved; submit them again with `stoa run`";
+/// The kind, in the label of an omission, for ended work with its logs and files.
+pub const RESULTS: &str = "results";
 
 /// The result of an export.
 #[derive(Debug, Default)]
 pub struct NamespaceExport {
     /// The objects, in the order in which to apply them.
     pub objects: Vec<ExportedObject>,
+    /// Work that has ended, and would run again if it were applied.
+    pub ended: Vec<ExportedObject>,
+    /// Why each part that a user would miss is left out, by `KIND/NAME`.
+    pub omitted: BTreeMap<String, String>,
     /// What the user should know, with the objects that it concerns.
     pub warnings: BTreeMap<&'static str, Vec<String>>,
 }
@@ -107,30 +111,78 @@ impl NamespaceExport {
     pub fn add(&mut self, resource: ExportedResource<'_>, name: &str, object: Value) {
         let (group, plural) = resource;
         let verdict = classify(resource, &object);
-        if let Some(warning) = verdict.warning() {
-            let names = self.warnings.entry(warning).or_default();
-            names.push(format!("{plural}/{name}"));
-        }
-        if matches!(verdict, ExportVerdict::Include | ExportVerdict::RunsAgain) {
-            if uploads::names_in(&object["spec"].to_string())
-                .next()
-                .is_some()
-            {
-                let names = self.warnings.entry(LACKS_UPLOADS).or_default();
-                names.push(format!("{plural}/{name}"));
+        let exported = ExportedObject {
+            group: group.to_owned(),
+            plural: plural.to_owned(),
+            object,
+        };
+        match verdict {
+            ExportVerdict::Include => self.insert(exported),
+            ExportVerdict::RunsAgain => {
+                let warning =
+                    "these were unfinished, and will run from the start when they are restored";
+                self.warn(warning, &exported);
+                self.insert(exported);
             }
-            let own = rank(resource);
-            let index = self
-                .objects
-                .partition_point(|other| rank(other.resource()) <= own);
-            let exported = ExportedObject {
-                group: group.to_owned(),
-                plural: plural.to_owned(),
-                object,
-            };
-            self.objects.insert(index, exported);
+            ExportVerdict::Derived => {}
+            ExportVerdict::Finished => self.ended.push(exported),
+            ExportVerdict::Deleting => self.warn(
+                "left out because they were being deleted (an older backup may have them)",
+                &exported,
+            ),
+            ExportVerdict::Encrypted => {
+                self.omit(plural, name, "encrypted: pass --key-file or --pki-dir");
+            }
+            ExportVerdict::BareVolume => {
+                self.omit(plural, name, "only the files of claims can be saved");
+            }
         }
     }
+
+    fn insert(&mut self, exported: ExportedObject) {
+        let own = rank(exported.resource());
+        let index = self
+            .objects
+            .partition_point(|other| rank(other.resource()) <= own);
+        self.objects.insert(index, exported);
+    }
+
+    fn warn(&mut self, warning: &'static str, exported: &ExportedObject) {
+        let labels = self.warnings.entry(warning).or_default();
+        labels.push(exported.label());
+    }
+
+    fn omit(&mut self, kind: &str, name: &str, cause: &str) {
+        let label = format!("{kind}/{name}");
+        self.omitted.insert(label, cause.to_owned());
+    }
+
+    /// Records what a backup would have saved beside the objects. `items` are those of the snapshot.
+    fn omit_files(&mut self, namespace: &str, items: &[KvItem]) {
+        for name in named_uploads(&self.objects) {
+            let key = uploads::key(namespace, &name);
+            if items.iter().any(|item| item.key == key) {
+                let cause = "a snapshot has no sent files or items";
+                self.omit(uploads::PLURAL, &name, cause);
+            }
+        }
+        for ended in std::mem::take(&mut self.ended) {
+            let name = metadata::text(&ended.object, "name");
+            let cause = "it has ended, and a snapshot has no logs or files";
+            self.omit(RESULTS, name, cause);
+        }
+    }
+}
+
+/// Returns the names of the Uploads that these objects may need.
+#[must_use]
+pub fn named_uploads(objects: &[ExportedObject]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for exported in objects {
+        let json = exported.object.to_string();
+        names.extend(uploads::names_in(&json).map(str::to_owned));
+    }
+    names
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,25 +195,7 @@ enum ExportVerdict {
     Finished,
     Deleting,
     Encrypted,
-
     BareVolume,
-}
-
-impl ExportVerdict {
-    const fn warning(self) -> Option<&'static str> {
-        Some(match self {
-            Self::Include | Self::Derived => return None,
-            Self::RunsAgain => {
-                "these were unfinished, and will run from the start when they are restored"
-            }
-            Self::Finished => "left out because they have finished, and would run again",
-            Self::Deleting => {
-                "left out because they were being deleted (an older backup may have them)"
-            }
-            Self::Encrypted => "left out because they are encrypted (pass --key-file or --pki-dir)",
-            Self::BareVolume => "left out because they would be empty",
-        })
-    }
 }
 
 /// Returns true for the items that [`namespace`] reads.
@@ -217,6 +251,7 @@ pub(super) fn namespace(
         }
         export.add(resource, key.name, object);
     }
+    export.omit_files(name, items);
     Ok(export)
 }
 
@@ -269,6 +304,8 @@ fn classify(resource: ExportedResource<'_>, object: &Value) -> ExportVerdict {
         (("", "secrets" | "configmaps"), Some(_)) => {}
         (_, Some(_)) => return ExportVerdict::Derived,
         ((GROUP, "volumes"), None) => return ExportVerdict::BareVolume,
+        // Its work has given way to a quota. Other histories go with their Job.
+        ((GROUP, "runhistories"), None) => return ExportVerdict::Finished,
         (_, None) => {}
     }
     match has_finished(resource, object) {
@@ -290,7 +327,7 @@ pub fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
         ("" | "events.k8s.io", "events")
         | ("coordination.k8s.io", "leases")
         | ("storage.k8s.io", "csistoragecapacities")
-        | (GROUP, "offers" | "peersets" | "runhistories" | "uploads") => true,
+        | (GROUP, "offers" | "peersets" | "uploads") => true,
         ("", "configmaps") => name == "kube-root-ca.crt",
         ("", "serviceaccounts") => {
             let settings = [
@@ -317,27 +354,6 @@ pub fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
         (GROUP, "reservations") => has("mesos"),
         (GROUP, "volumes") => name.starts_with("pvc-"),
         _ => false,
-    }
-}
-
-/// Returns `None` for what does not run to completion.
-fn has_finished(resource: ExportedResource<'_>, object: &Value) -> Option<bool> {
-    let status = &object["status"];
-    match resource {
-        ("", "pods") | (GROUP, "taskgroups") => Some(matches!(
-            status["phase"].as_str(),
-            Some("Succeeded" | "Finished" | "Failed")
-        )),
-        ("batch", "jobs") => Some(elements(&status["conditions"]).any(|condition| {
-            let ends = ["Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"];
-            condition["status"] == "True" && ends.iter().any(|end| condition["type"] == *end)
-        })),
-        (GROUP, "tasks") => Some(codec::from_value::<Task>(object).is_ok_and(|task| {
-            let status = task.status.unwrap_or_default();
-            let is_retried = lifecycle::should_retry(&task.spec, &status, 0).is_some();
-            task.spec.killed || status.state.is_terminal() && !is_retried
-        })),
-        _ => None,
     }
 }
 

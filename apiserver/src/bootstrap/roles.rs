@@ -353,7 +353,7 @@ fn edit_rules() -> Vec<Value> {
         rule(&["stoa.dev"], &exec_subresources(), &["create"]),
         rule(
             &["stoa.dev"],
-            &["uploadrequests", "uploads/chunk"],
+            &["backupreviews", "uploadrequests", "uploads/chunk"],
             &["create"],
         ),
         rule(&["stoa.dev"], &["uploads"], &["delete", "deletecollection"]),

@@ -3,6 +3,7 @@
 pub(crate) mod agent_config;
 pub(crate) mod agent_images;
 pub(crate) mod agent_proxy;
+mod backup_review;
 pub(crate) mod ca_rotation;
 mod claim_transfer;
 pub(crate) mod console;

@@ -1,9 +1,13 @@
 //! `stoa backup`: saves a namespace in a directory, and restores it. Both are clients of the ordinary
 //! API, so they can do only what their user may.
 
+mod access;
 mod claims;
+mod contents;
 mod create;
 mod directory;
+mod download;
+pub(super) mod exclusions;
 mod images;
 mod migrations;
 mod objects;
@@ -11,9 +15,13 @@ mod overwrite;
 mod plan;
 mod rehearsal;
 mod restore;
+mod results;
 mod tenant;
+mod uploads;
 mod verify;
 mod workloads;
+
+use std::collections::BTreeMap;
 
 use clap::Subcommand;
 
@@ -34,7 +42,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// Save a namespace's objects, the files of its claims and its loaded images in a directory
+    /// Save a namespace in a directory: objects, claims, loaded images, sent files and results
     Create(create::Args),
     /// Restore what a namespace lacks of a backup, take it back to a backup, or rehearse one
     Restore(restore::Args),
@@ -52,10 +60,27 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 /// Returns a warning with the first objects that it concerns.
-pub(super) fn warning_line(warning: &str, mut names: Vec<String>) -> String {
+pub(super) fn warning_line(warning: &str, names: Vec<String>) -> String {
+    format!("{warning}: {}", first_names(names))
+}
+
+/// Lists parts with the reason why each is missing.
+pub(super) fn describe_missing<'a>(
+    missing: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> String {
+    let mut by_cause = BTreeMap::<_, Vec<_>>::new();
+    for (part, cause) in missing {
+        by_cause.entry(cause).or_default().push(part.clone());
+    }
+    let groups = by_cause.into_iter();
+    let groups = groups.map(|(cause, parts)| format!("{} ({cause})", first_names(parts)));
+    first_names(groups.collect())
+}
+
+fn first_names(mut names: Vec<String>) -> String {
     if names.len() > NAMES_MAX {
         let more = names.drain(NAMES_MAX..).count();
         names.push(format!("and {more} more"));
     }
-    format!("{warning}: {}", names.join(", "))
+    names.join(", ")
 }

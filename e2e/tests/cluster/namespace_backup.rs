@@ -40,7 +40,7 @@ fn a_tenant_gets_its_replicas_back_with_their_data() {
 }
 
 #[test]
-fn a_backup_is_rehearsed_overwrites_and_may_lack_a_claim() {
+fn a_backup_overwrites_and_is_whole_or_fails() {
     host::run_test(async || {
         let config = ClusterConfig::new(1, 2).resources("cpus=4;mem=4Gi;disk=16Gi");
         let mut cluster = TestCluster::start(config).await?;
@@ -52,7 +52,8 @@ fn a_backup_is_rehearsed_overwrites_and_may_lack_a_claim() {
         .await?;
         Box::pin(back_up(&cluster)).await?;
         Box::pin(go_back(&cluster)).await?;
-        Box::pin(rehearse(&cluster)).await?;
+        Box::pin(save_batch_work(&cluster)).await?;
+        Box::pin(report_unreadable_kind(&cluster)).await?;
 
         // No Pod of the second replica is created while the first waits.
         let agent = tenant(&cluster, "get pod db-0 -o jsonpath={.spec.nodeName}").await?;
@@ -69,6 +70,73 @@ fn a_backup_is_rehearsed_overwrites_and_may_lack_a_claim() {
         cluster.finish();
         Ok(())
     });
+}
+
+#[test]
+#[ignore = "system tier: needs root"]
+fn as_root_a_rehearsal_has_no_pod_on_its_hosts_network() {
+    host::run_isolated(async || {
+        let config = ClusterConfig::new(1, 2).resources("cpus=4;mem=4Gi;disk=16Gi");
+        let cluster = TestCluster::start(config).await?;
+        Box::pin(install(&cluster)).await?;
+        Box::pin(back_up(&cluster)).await?;
+        Box::pin(rehearse(&cluster)).await?;
+        Box::pin(refuse_open_namespaces(&cluster)).await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+/// The items of unfinished work come back under their sender's name, and ended work is saved as files.
+async fn save_batch_work(cluster: &TestCluster) -> TestResult<()> {
+    fs::write(cluster.root().join("items"), "600\n")?;
+    tenant(cluster, "run done -- touch of-task").await?;
+    tenant(cluster, "run sweep --array=1-2 -- touch of-index").await?;
+    tenant(cluster, "run waits -d --each items -- sleep {}").await?;
+    tenant(cluster, &format!("{CREATE} batch")).await?;
+    let verify = "backup verify batch --key-file key";
+    run(cluster, verify).await?.ok()?;
+    let mut results = String::new();
+    for file in fs::read_dir(cluster.root().join("batch/results"))? {
+        results += &String::from_utf8_lossy(&fs::read(file?.path())?);
+    }
+    for part in ["./of-task", "2/of-index", r#"{"output":{"index":2"#] {
+        assert!(results.contains(part), "{part}");
+    }
+
+    fails(cluster, "delete upload --all -n shop", "has not ended").await?;
+    tenant(cluster, "delete task/done job/sweep job/waits").await?;
+    tenant(cluster, "delete upload --all").await?;
+    run(cluster, &format!("{RESTORE} batch")).await?.ok()?;
+    let restored = "get uploads,jobs -o jsonpath={..spec.user},{..managedBy}";
+    assert_eq!(tenant(cluster, restored).await?, "ann,stoa.dev/array");
+    tenant(cluster, "delete job/waits").await.map(drop)
+}
+
+/// A kind that the tenant may not list counts only if the namespace has such an object.
+async fn report_unreadable_kind(cluster: &TestCluster) -> TestResult<()> {
+    let definition = "{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: queues.example.com}, \
+        spec: {group: example.com, scope: Namespaced, names: {kind: Queue, plural: queues}, \
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}";
+    let queue = "{apiVersion: example.com/v1, kind: Queue, metadata: {name: q, namespace: shop}}";
+    fs::write(cluster.root().join("definition.yaml"), definition)?;
+    fs::write(cluster.root().join("queue.yaml"), queue)?;
+    run(cluster, "apply -f definition.yaml").await?.ok()?;
+    run(
+        cluster,
+        "wait crd/queues.example.com --for condition=Established",
+    )
+    .await?
+    .ok()?;
+    tenant(cluster, &format!("{CREATE} unused")).await?;
+
+    run(cluster, "apply -f queue.yaml").await?.ok()?;
+    let create = format!("{CREATE} used -n shop --as ann");
+    fails(cluster, &create, "lacks: queues").await?;
+    fails(cluster, &format!("{RESTORE} used"), "not restored: queues").await?;
+    tenant(cluster, &format!("{RESTORE} used --exclude queues")).await?;
+    tenant(cluster, &format!("{CREATE} used --exclude queues")).await?;
+    run(cluster, "delete -f queue.yaml").await?.ok().map(drop)
 }
 
 async fn go_back(cluster: &TestCluster) -> TestResult<()> {
@@ -142,29 +210,43 @@ async fn rehearse(cluster: &TestCluster) -> TestResult<()> {
     }
     wait_for_starts_in(cluster, "copy", ["xx", "xx"]).await?;
     assert_eq!(tenant(cluster, objects).await?, original);
-    fails(
-        cluster,
-        &format!("{RESTORE} first --into shop"),
-        "own namespace",
-    )
-    .await?;
-
-    run(cluster, "create namespace other").await?.ok()?;
-    run(cluster, "create configmap used -n other").await?.ok()?;
-    for (namespace, refusal) in [("other", "has configmaps/used"), ("default", "belongs to")] {
-        fails(
-            cluster,
-            &format!("{RESTORE} first --into {namespace}"),
-            refusal,
-        )
-        .await?;
-    }
+    let network = "get task db-0 -n copy -o jsonpath={.spec.network.mode}";
+    assert_eq!(run(cluster, network).await?.ok()?.trim(), "Bridge");
+    let egress = "get networkpolicy stoa-rehearsal -n copy -o jsonpath={..ipBlock}";
+    assert_eq!(run(cluster, egress).await?.ok()?.trim(), "");
+    let wider = format!("{RESTORE} first --into copy --allow-api");
+    fails(cluster, &wider, "with other rules").await?;
 
     run(cluster, "delete namespace copy").await?.ok()?;
     run(cluster, "wait resourcepool/copy --for delete")
         .await?
-        .ok()
-        .map(drop)
+        .ok()?;
+    run(cluster, "create tenant empty --user ann").await?.ok()?;
+    let own = format!("{RESTORE} first --into empty --as ann");
+    run(cluster, &own).await?.ok()?;
+    wait_for_starts_in(cluster, "empty", ["xx", "xx"]).await
+}
+
+async fn refuse_open_namespaces(cluster: &TestCluster) -> TestResult<()> {
+    for line in [
+        "create namespace open",
+        "create tenant lab --user ann --colleagues",
+        "create tenant other --user ann",
+        "create configmap used -n other",
+    ] {
+        run(cluster, line).await?.ok()?;
+    }
+    for (namespace, refusal) in [
+        ("shop", "own namespace"),
+        ("default", "belongs to"),
+        ("open", "does not enforce"),
+        ("lab", "has the annotation"),
+        ("other", "has configmaps/used"),
+    ] {
+        let restore = format!("{RESTORE} first --into {namespace}");
+        fails(cluster, &restore, refusal).await?;
+    }
+    Ok(())
 }
 
 async fn restore_part(cluster: &TestCluster) -> TestResult<()> {
@@ -357,7 +439,8 @@ async fn run(cluster: &TestCluster, line: &str) -> TestResult<CommandOutput> {
 }
 
 async fn tenant(cluster: &TestCluster, line: &str) -> TestResult<String> {
-    let output = run(cluster, &format!("{line} -n shop --as ann")).await?;
+    let (line, command) = line.split_at(line.find(" -- ").unwrap_or(line.len()));
+    let output = run(cluster, &format!("{line} -n shop --as ann{command}")).await?;
     Ok(output.ok()?.trim().to_owned())
 }
 

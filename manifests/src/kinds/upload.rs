@@ -56,7 +56,7 @@ pub struct UploadSpec {
     /// The content is these chunks, concatenated.
     #[serde(default)]
     pub chunks: Vec<UploadChunk>,
-    /// Who has sent it. The server sets it.
+    /// Who has sent it. Only an administrator may name another user.
     #[serde(default)]
     pub user: String,
 }

@@ -32,6 +32,7 @@ fn derived_and_finished_objects_are_left_out() {
         /secrets | metadata: {ownerReferences: [{controller: true}]} | Include
         /serviceaccounts | metadata: {name: default} | Derived
         /serviceaccounts | metadata: {name: default}, imagePullSecrets: [{name: a}] | Include
+        stoa.dev/runhistories | metadata: {name: tasks} | Finished
         /endpoints | metadata: {name: external} | Include
         example.com/events | metadata: {ownerReferences: [{kind: Other}]} | Include";
     for (resource, object, expected) in rows(table) {
@@ -41,6 +42,30 @@ fn derived_and_finished_objects_are_left_out() {
             "{object}"
         );
     }
+}
+
+#[test]
+fn a_snapshot_names_what_a_user_would_miss() {
+    let upload = format!("files-{}", "0".repeat(40));
+    let annotated = format!("metadata: {{name: p, annotations: {{a: {upload}}}}}");
+    let mut export = NamespaceExport::default();
+    export.add(("", "pods"), "p", yaml(&annotated));
+    export.add(("", "secrets"), "s", Value::Null);
+    export.add((GROUP, "volumes"), "v", yaml("metadata: {name: v}"));
+    let ended = yaml("metadata: {name: e}, status: {phase: Failed}");
+    export.add(("", "pods"), "e", ended);
+    let stored = KvItem {
+        key: uploads::key("n", &upload),
+        value: bytes::Bytes::new(),
+        create_revision: 0,
+        mod_revision: 0,
+        version: 0,
+    };
+    export.omit_files("n", &[stored]);
+
+    let upload = format!("uploads/{upload}");
+    let expected = ["results/e", "secrets/s", &upload, "volumes/v"];
+    assert_eq!(Vec::from_iter(export.omitted.into_keys()), expected);
 }
 
 #[test]

@@ -63,7 +63,16 @@ pub(super) async fn handle(
     match (info.verb, &*path.resource, path.name.as_deref()) {
         ("create", Upload::REQUESTS_PLURAL, None) => {
             let mut spec: UploadSpec = stoa_routes::read_json(context, request).await?;
-            spec.user.clone_from(&info.user.name);
+            if spec.user.is_empty() {
+                spec.user.clone_from(&info.user.name);
+            }
+            // A restore names the original sender, on whom the Upload's name depends.
+            if spec.user != info.user.name && !exec::acts_for_any_user(context, info) {
+                return Err(StatusError::forbidden_text(format!(
+                    "only {} and administrators may send an upload of that user",
+                    spec.user
+                )));
+            }
             response::object(200, &request_upload(context, namespace, &spec).await?)
         }
         ("create" | "get", PLURAL, Some(name)) => {

@@ -11,7 +11,8 @@ use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::directory::BackupIndex;
+use super::directory::{BackupIndex, special_files_part};
+use super::exclusions::Exclusions;
 use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};
 use crate::command::claim::consumers::ClaimConsumers;
 use crate::command::claim::import::ExistingFiles;
@@ -48,6 +49,7 @@ pub(super) async fn fill(
     cluster: &ClusterConnection,
     claims: Vec<ClaimToFill>,
     timeout: WaitTimeout,
+    exclusions: &Exclusions<'_>,
     failures: &mut PartialFailure,
 ) -> CliResult {
     let interrupted = shutdown_token(false)?;
@@ -113,11 +115,15 @@ pub(super) async fn fill(
         check_interruption(&interrupted)?;
         let outcome = Box::pin(fill_idle(&one, timeout)).await;
         if failures.check(outcome).is_some() {
-            filled.insert(one.name);
+            filled.push(one);
         }
+    }
+    for one in &filled {
+        failures.check(check_whole(&one.transfer, &one.name, exclusions));
     }
 
     // An agent reports an import a moment after its end. Until then, a repeated restore would import again.
+    let filled = BTreeSet::from_iter(filled.into_iter().map(|one| one.name));
     let unreported = wait_while(cluster, filled, storage::awaits_import, &interrupted).await?;
     for name in unreported {
         output::warn(&[format!(
@@ -125,6 +131,18 @@ pub(super) async fn fill(
         )]);
     }
     Ok(())
+}
+
+/// Fails if an import has left out special files that the user has not excluded.
+pub(super) fn check_whole(
+    transfer: &ClaimTransfer,
+    name: &str,
+    exclusions: &Exclusions<'_>,
+) -> CliResult {
+    if exclusions.covers(&special_files_part(name)) {
+        return Ok(());
+    }
+    transfer.check_whole("--exclude special-files")
 }
 
 /// Waits until `condition` holds for none of these claims. Returns those that are left at the timeout.
@@ -145,15 +163,15 @@ async fn wait_while(
     Ok(names)
 }
 
-/// Returns the names of the claims that it has filled.
+/// Returns the claims that it has filled.
 async fn fill_active(
     cluster: &ClusterConnection,
     mut waiting: Vec<WaitingImport>,
     timeout: WaitTimeout,
     interrupted: &CancellationToken,
     failures: &mut PartialFailure,
-) -> CliResult<BTreeSet<String>> {
-    let mut filled = BTreeSet::new();
+) -> CliResult<Vec<WaitingImport>> {
+    let mut filled = Vec::new();
     let mut deadline = timeout.deadline();
     let mut next_log = Instant::now() + LOG_INTERVAL;
     while !waiting.is_empty() && Instant::now() < deadline {
@@ -169,7 +187,7 @@ async fn fill_active(
                     waiting.push(one);
                     continue;
                 }
-                Some(true) => _ = filled.insert(one.name),
+                Some(true) => filled.push(one),
                 None => {}
             }
             deadline = timeout.deadline();

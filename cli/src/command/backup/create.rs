@@ -1,29 +1,31 @@
-//! `stoa backup create`. A part that fails does not keep the others from being saved. A repeated command keeps the archives that an interrupted one has completed.
+//! `stoa backup create`. A part that fails does not keep the others from being saved. A repeated command
+//! keeps the archives of claims that an interrupted one has completed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::export::{self, NamespaceExport};
-use client::ApiRequestError;
+use apiserver::backup::export::{ExportedObject, RESULTS};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::storage;
-use serde_json::Value;
+use tokio_util::sync::CancellationToken;
 
-use super::directory::{ArchiveChecksum, BackupDirectory, BackupIndex, claim_part};
-use super::{CLAIMS, images};
-use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
+use super::directory::{
+    ArchiveChecksum, BackupDirectory, BackupIndex, INTERRUPTED, claim_part, image_part,
+    special_files_part,
+};
+use super::exclusions::{ExcludeFlags, Exclusions};
+use super::{contents, images, results, uploads, warning_line};
+use crate::cluster::ClusterConnection;
 use crate::command::claim::consumers::ClaimConsumers;
 use crate::command::claim::export::ExportConsistencyFlags;
 use crate::command::claim::{self, ClaimTransfer};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::header::ObjectIdentity;
-use crate::kinds::{DiscoveredKind, Kinds};
+use crate::kinds::Kinds;
 use crate::name::TargetName;
 use crate::runtime::shutdown_token;
 use crate::{ambient, output};
 
-const PAGE_ITEMS: &str = "500";
+const REPEAT: &str = "repeat the command to complete the backup";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -36,6 +38,8 @@ pub(super) struct Args {
     /// Save these claims without their files, e.g. those of a CSI driver
     #[arg(long, value_delimiter = ',', value_name = "CLAIM")]
     skip_data: Vec<TargetName>,
+    #[command(flatten)]
+    exclude: ExcludeFlags,
     #[command(flatten)]
     consistency: ExportConsistencyFlags,
     /// Exit with 0 if parts are missing, so that the next step can copy the rest; `backup verify`
@@ -58,33 +62,37 @@ impl Args {
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let dir = BackupDirectory::new(&args.dir, &args.key_file)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let mut index = Box::pin(read_namespace(&cluster)).await?;
+    let kinds = Kinds::discover(&cluster).await?;
+    let exclusions = args.exclude.resolve(&kinds);
+    let (mut index, ended) = Box::pin(read_namespace(&cluster, &kinds, &exclusions)).await?;
     let _lock = (!args.dry_run).then(|| dir.lock()).transpose()?;
     let earlier = dir.unfinished(&index.namespace)?.unwrap_or_default();
     print_plan(&index, &args)?;
     if args.dry_run {
+        output::warn(index.incompleteness().as_slice());
         return Ok(());
     }
     let mut kept = Vec::new();
     for (name, claim) in &index.claims {
-        if !args.skips(name)
-            && earlier
-                .claims
-                .get(name)
-                .is_some_and(|it| it.uid == claim.uid)
-        {
+        let is_same = earlier
+            .claims
+            .get(name)
+            .is_some_and(|it| it.uid == claim.uid);
+        let is_whole = !earlier.missing.contains_key(&special_files_part(name));
+        if !args.skips(name) && is_same && is_whole {
             kept.push(dir.claim_file(name)?);
         }
     }
     dir.remove_outdated(&kept)?;
     index.started_at = earlier.started_at.or(index.started_at);
-    dir.write_index(&index).await?;
-    dir.create_archive_dirs()?;
-    images::save(&cluster, &dir, &mut index).await?;
-    Box::pin(save_claims(&cluster, &dir, &mut index, &args)).await?;
-    index.has_ended = true;
-    index.is_complete = index.missing.is_empty();
-    dir.write_index(&index).await?;
+
+    let backup = BackupWriter {
+        cluster: &cluster,
+        dir: &dir,
+        args: &args,
+        exclusions: &exclusions,
+    };
+    Box::pin(backup.write(&mut index, ended)).await?;
 
     let saved = format!("saved in {}", args.dir.display());
     let Some(incomplete) = index.incompleteness() else {
@@ -98,97 +106,43 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         output::warn(&[incomplete]);
         return Ok(());
     }
-    Err(CliError::new(incomplete)
-        .hint("repeat the command to complete it; --skip-data CLAIM does without a claim's files"))
+    Err(CliError::new(incomplete).hint(
+        "remove the causes and repeat the command, or do without: --exclude KIND[/NAME], --skip-data CLAIM",
+    ))
 }
 
-/// Returns the index of a backup of the namespace as it is now, without archives.
-pub(super) async fn read_namespace(cluster: &ClusterConnection) -> CliResult<BackupIndex> {
+/// Returns the index of a backup of the namespace as it is now, without archives, and its ended work.
+async fn read_namespace(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    exclusions: &Exclusions<'_>,
+) -> CliResult<(BackupIndex, Vec<ExportedObject>)> {
     let started_at = Time(ambient::now());
-    let name = &cluster.namespace;
-    let path = format!("/api/v1/namespaces/{}", path_segment(name));
-    let mut export = NamespaceExport::default();
-    let namespace = cluster.fetch(CliRequest::get(path)).await?;
-    if ::objects::metadata::is_deleting(&namespace) {
-        return Err(CliError::new(format!("namespace {name} is being deleted")));
+    let mut contents = Box::pin(contents::read(cluster, kinds, exclusions)).await?;
+    let export = &mut contents.export;
+    // An excluded object may have been deleted since, which must not end the nightly backups.
+    let objects = export.objects.iter().chain(&export.ended);
+    if let Err(error) = exclusions.check(objects, &export.omitted) {
+        output::warn(&[error.text()]);
     }
-    export.add(("", "namespaces"), name, namespace);
-    let kinds = Kinds::discover(cluster).await?;
-    let mut image_names = BTreeSet::new();
-    let mut seen = BTreeSet::new();
-    let mut missing = BTreeMap::new();
-    // The first version of a resource is the preferred one.
-    for kind in kinds
-        .0
-        .iter()
-        .filter(|kind| is_saved(kind) && seen.insert((*kind).id()))
-    {
-        let add = |object: Value| {
-            // Also those of Pods that are left out, since an operator may choose its images.
-            images::collect_names(&object["spec"], &mut image_names);
-            let name = ObjectIdentity::of(&object).name.to_owned();
-            export.add(kind.id(), &name, object);
-        };
-        let Err(error) = for_each_object(cluster, kind, add).await else {
-            continue;
-        };
-        // No backup is of use without these two.
-        if [CLAIMS, ("", "secrets")].contains(&kind.id()) {
-            return Err(cluster.to_cli_error(error).at(&kind.plural));
-        }
-        // Few users may read every kind.
-        if error.code() == Some(403) {
-            let warning = "left out because the backup's user may not list them";
-            export
-                .warnings
-                .entry(warning)
-                .or_default()
-                .push(kind.label());
-        } else {
-            // As when the conversion webhook of a custom resource is down.
-            missing.insert(kind.plural.clone(), cluster.to_cli_error(error).text());
-        }
-    }
-    let mut index = BackupIndex::new(name, export)?;
+    exclusions.remove(&mut export.objects, &mut export.omitted);
+    let ended = std::mem::take(&mut export.ended);
+
+    let mut index = BackupIndex::new(&cluster.namespace, contents.export)?;
     index.started_at = Some(started_at);
-    index.missing = missing;
+    let words = exclusions.words();
+    if !words.is_empty() {
+        let warning = warning_line("excluded from the backup", words);
+        index.warnings.push(warning);
+    }
     let consumers = Box::pin(ClaimConsumers::find(cluster)).await?;
     for (name, claim) in &mut index.claims {
         claim.was_in_use = consumers.controlled.contains(name);
     }
-    images::select(cluster, &image_names, &mut index).await?;
-    Ok(index)
-}
-
-fn is_saved(kind: &DiscoveredKind) -> bool {
-    let has = |verb: &str| kind.verbs.iter().any(|own| own == verb);
-    kind.namespaced && has("list") && has("create") && !export::is_derived(kind.id(), &Value::Null)
-}
-
-async fn for_each_object(
-    cluster: &ClusterConnection,
-    kind: &DiscoveredKind,
-    mut add: impl FnMut(Value),
-) -> Result<(), ApiRequestError> {
-    let first = with_query(
-        &kind.collection_path(Some(&cluster.namespace)),
-        &[("limit", PAGE_ITEMS)],
-    );
-    let mut path = first.clone();
-    loop {
-        let page = cluster.send(CliRequest::get(path)).await?.value;
-        for item in page["items"].as_array().into_iter().flatten() {
-            let mut object = item.clone();
-            // The items of a list may lack their type.
-            object["apiVersion"] = kind.api_version().into();
-            object["kind"] = kind.kind.clone().into();
-            add(object);
-        }
-        match page["metadata"]["continue"].as_str() {
-            None | Some("") => return Ok(()),
-            Some(token) => path = with_query(&first, &[("continue", token)]),
-        }
-    }
+    let mut images = contents.images;
+    images.retain(|name| !exclusions.covers(&image_part(name)));
+    images::select(cluster, images, &mut index).await?;
+    Ok((index, ended))
 }
 
 fn print_plan(index: &BackupIndex, args: &Args) -> CliResult {
@@ -217,34 +171,81 @@ fn print_plan(index: &BackupIndex, args: &Args) -> CliResult {
     Ok(())
 }
 
-async fn save_claims(
-    cluster: &ClusterConnection,
-    dir: &BackupDirectory,
-    index: &mut BackupIndex,
-    args: &Args,
-) -> CliResult {
-    let interrupted = shutdown_token(false)?;
-    for (name, saved) in index
-        .claims
-        .iter_mut()
-        .filter(|(name, _)| !args.skips(name))
-    {
-        let file = dir.claim_file(name)?;
-        let transfer = ClaimTransfer::new(
-            cluster.clone(),
-            TargetName::new(name)?,
-            "export",
-            interrupted.clone(),
-        );
-        match Box::pin(save_claim(&transfer, name, &file, args)).await {
-            Ok(()) => saved.archive = Some(ArchiveChecksum::of(&file)?),
-            Err(error) if interrupted.is_cancelled() => {
-                return Err(error.hint("repeat the command to complete the backup"));
-            }
-            Err(error) => _ = index.missing.insert(claim_part(name), error.text()),
+struct BackupWriter<'a> {
+    cluster: &'a ClusterConnection,
+    dir: &'a BackupDirectory,
+    args: &'a Args,
+    exclusions: &'a Exclusions<'a>,
+}
+
+impl BackupWriter<'_> {
+    /// Saves all parts. At any time, the index on disk knows which of them it lacks.
+    async fn write(&self, index: &mut BackupIndex, ended: Vec<ExportedObject>) -> CliResult {
+        let Self { cluster, dir, .. } = *self;
+        let uploads = uploads::select(index, self.exclusions);
+        let has_results = !self.exclusions.covers(RESULTS);
+        let parts = uploads.iter().map(|name| uploads::part(name));
+        for part in parts.chain(has_results.then(|| RESULTS.to_owned())) {
+            index.missing.insert(part, INTERRUPTED.to_owned());
         }
+        dir.write_index(index).await?;
+        dir.create_archive_dirs()?;
+
+        images::save(cluster, dir, index).await?;
+        for name in &uploads {
+            Box::pin(uploads::save(cluster, dir, index, name)).await?;
+        }
+        dir.write_index(index).await?;
+        let interrupted = shutdown_token(false)?;
+        Box::pin(self.save_claims(index, &interrupted)).await?;
+        if has_results {
+            let saving = Box::pin(results::save(cluster, dir, index, ended, self.exclusions));
+            match interrupted.run_until_cancelled(saving).await {
+                Some(Ok(())) => _ = index.missing.remove(RESULTS),
+                Some(Err(error)) => _ = index.missing.insert(RESULTS.to_owned(), error.text()),
+                None => return Err(CliError::new("interrupted").hint(REPEAT)),
+            }
+        }
+
+        index.has_ended = true;
+        index.is_complete = index.missing.is_empty();
+        dir.write_index(index).await
     }
-    Ok(())
+
+    async fn save_claims(
+        &self,
+        index: &mut BackupIndex,
+        interrupted: &CancellationToken,
+    ) -> CliResult {
+        let mut names = Vec::from_iter(index.claims.keys().cloned());
+        names.retain(|name| !self.args.skips(name));
+        for name in names {
+            let file = self.dir.claim_file(&name)?;
+            let transfer = ClaimTransfer::new(
+                self.cluster.clone(),
+                TargetName::new(&name)?,
+                "export",
+                interrupted.clone(),
+            );
+            if let Err(error) = Box::pin(save_claim(&transfer, &name, &file, self.args)).await {
+                if interrupted.is_cancelled() {
+                    return Err(error.hint(REPEAT));
+                }
+                index.missing.insert(claim_part(&name), error.text());
+                continue;
+            }
+
+            let part = special_files_part(&name);
+            if transfer.has_omissions() && !self.exclusions.covers(&part) {
+                let cause = "an archive has no device nodes, and no attributes of the host";
+                index.missing.insert(part, cause.to_owned());
+                // A repeated command must not take this archive for a whole one.
+                self.dir.write_index(index).await?;
+            }
+            index.claims.entry(name).or_default().archive = Some(ArchiveChecksum::of(&file)?);
+        }
+        Ok(())
+    }
 }
 
 async fn save_claim(transfer: &ClaimTransfer, name: &str, file: &Path, args: &Args) -> CliResult {

@@ -4,6 +4,8 @@
 //! index             the line `stoa backup 1`, and then the encrypted JSON of a `BackupIndex`
 //! claims/NAME.tar   what `stoa claim export` writes
 //! images/ID.tar     what `stoa image load` reads
+//! uploads/NAME      the chunks of an Upload, concatenated
+//! results/          ended work: `objects.json`, a tar of each sandbox, and the log of each pilot
 //! ```
 
 use std::collections::BTreeMap;
@@ -19,11 +21,13 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use manifests::decode::to_utf8;
+use manifests::kinds::upload::UploadSpec;
 use manifests::wire::ArchivedImage;
 use manifests::{codec, storage};
 use serde::{Deserialize, Serialize};
 
-use super::{CLAIMS, migrations, warning_line};
+use super::exclusions::{IMAGES, SPECIAL_FILES};
+use super::{CLAIMS, describe_missing, migrations, warning_line};
 use crate::atomic_file::{AtomicFile, PART_EXTENSION, unwritable};
 use crate::cluster::decode;
 use crate::exit::{CliError, CliResult};
@@ -34,9 +38,18 @@ const HEADER: &[u8] = b"stoa backup 1\n";
 const INDEX: &str = "index";
 const CLAIMS_DIR: &str = "claims";
 const IMAGES_DIR: &str = "images";
+const UPLOADS_DIR: &str = "uploads";
+const RESULTS_DIR: &str = "results";
+const ARCHIVE_DIRS: [&str; 4] = [CLAIMS_DIR, IMAGES_DIR, UPLOADS_DIR, RESULTS_DIR];
+
+/// Why a part is missing that a backup has not reached.
+pub(super) const INTERRUPTED: &str = "the backup was interrupted";
 
 /// The key is not stretched, so a password would not do.
 const KEY_BYTES_MIN: usize = 32;
+
+/// A backup can have thousands of smaller files, which are verified without a word.
+const SLOW_BYTES_MIN: u64 = 16 << 20;
 
 /// What a backup contains.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -59,7 +72,19 @@ pub(super) struct BackupIndex {
     pub(super) images: Vec<ArchivedImage>,
     /// The archives of those images, by id.
     pub(super) image_archives: BTreeMap<String, ArchiveChecksum>,
+    /// The sent files and items that the objects name, by name.
+    #[serde(default)]
+    pub(super) uploads: BTreeMap<String, SavedUpload>,
+    /// The files in `results`.
+    #[serde(default)]
+    pub(super) results: BTreeMap<String, ArchiveChecksum>,
     pub(super) warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedUpload {
+    pub(super) spec: UploadSpec,
+    pub(super) checksum: ArchiveChecksum,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -104,6 +129,7 @@ impl BackupIndex {
         let warnings = export.warnings.into_iter();
         Ok(Self {
             namespace: namespace.to_owned(),
+            missing: export.omitted,
             objects: export.objects,
             data_version: current_record(),
             claims,
@@ -119,14 +145,8 @@ impl BackupIndex {
         if self.is_complete || self.missing.is_empty() {
             return None;
         }
-        let parts = self
-            .missing
-            .iter()
-            .map(|(part, cause)| format!("{part} ({cause})"));
-        Some(warning_line(
-            "the backup is incomplete, and lacks",
-            parts.collect(),
-        ))
+        let parts = describe_missing(&self.missing);
+        Some(format!("the backup is incomplete, and lacks: {parts}"))
     }
 }
 
@@ -135,9 +155,14 @@ pub(super) fn claim_part(name: &str) -> String {
     format!("the files of claim {name}")
 }
 
+/// The same for what its export has left out.
+pub(super) fn special_files_part(claim: &str) -> String {
+    format!("{SPECIAL_FILES}/{claim}")
+}
+
 /// The same for an image.
-pub(super) fn image_part(image: &ArchivedImage) -> String {
-    format!("image {}", image.name)
+pub(super) fn image_part(name: &str) -> String {
+    format!("{IMAGES}/{name}")
 }
 
 impl BackupDirectory {
@@ -168,16 +193,44 @@ impl BackupDirectory {
         self.archive(IMAGES_DIR, id)
     }
 
+    pub(super) fn upload_file(&self, name: &str) -> CliResult<PathBuf> {
+        self.file(UPLOADS_DIR, name)
+    }
+
+    pub(super) fn result_file(&self, name: &str) -> CliResult<PathBuf> {
+        self.file(RESULTS_DIR, name)
+    }
+
     fn archive(&self, dir: &str, name: &str) -> CliResult<PathBuf> {
-        Ok(self
-            .path
-            .join(dir)
-            .join(format!("{}.tar", TargetName::new(name)?)))
+        Ok(self.file(dir, name)?.with_added_extension("tar"))
+    }
+
+    fn file(&self, dir: &str, name: &str) -> CliResult<PathBuf> {
+        Ok(self.path.join(dir).join(&*TargetName::new(name)?))
+    }
+
+    /// Returns each file that the index lists, with its checksum.
+    pub(super) fn files(&self, index: &BackupIndex) -> CliResult<Vec<(PathBuf, ArchiveChecksum)>> {
+        let mut files = Vec::new();
+        for (id, checksum) in &index.image_archives {
+            files.push((self.image_file(id)?, *checksum));
+        }
+        for (name, claim) in &index.claims {
+            if let Some(checksum) = claim.archive {
+                files.push((self.claim_file(name)?, checksum));
+            }
+        }
+        for (name, upload) in &index.uploads {
+            files.push((self.upload_file(name)?, upload.checksum));
+        }
+        for (name, checksum) in &index.results {
+            files.push((self.result_file(name)?, *checksum));
+        }
+        Ok(files)
     }
 
     /// Returns the index with all parts that can be restored, also of an incomplete backup.
     pub(super) fn read_parts(&self) -> CliResult<BackupIndex> {
-        const INTERRUPTED: &str = "the backup was interrupted";
         let mut index = self.read_index()?.ok_or_else(|| {
             CliError::new(format!("there is no backup in {}", self.path.display()))
                 .hint("name the directory that has the file `index`")
@@ -210,7 +263,7 @@ impl BackupDirectory {
                 None => {
                     _ = index
                         .missing
-                        .insert(image_part(&image), INTERRUPTED.to_owned())
+                        .insert(image_part(&image.name), INTERRUPTED.to_owned())
                 }
             }
         }
@@ -283,7 +336,7 @@ impl BackupDirectory {
     pub(super) fn remove_outdated(&self, kept: &[PathBuf]) -> CliResult {
         let mut outdated = entries(&self.path)?;
         outdated.retain(|path| is_index_part(path));
-        for dir in [CLAIMS_DIR, IMAGES_DIR] {
+        for dir in ARCHIVE_DIRS {
             outdated.extend(entries(&self.path.join(dir))?);
         }
         outdated.retain(|path| !kept.contains(path));
@@ -293,8 +346,8 @@ impl BackupDirectory {
     }
 
     pub(super) fn create_archive_dirs(&self) -> CliResult {
-        create_private(&self.path.join(CLAIMS_DIR))?;
-        create_private(&self.path.join(IMAGES_DIR))
+        let mut dirs = ARCHIVE_DIRS.iter();
+        dirs.try_for_each(|dir| create_private(&self.path.join(dir)))
     }
 }
 
@@ -309,7 +362,9 @@ impl ArchiveChecksum {
     }
 
     pub(super) fn verify(self, path: &Path) -> CliResult {
-        output::note(&format!("verifying {}", path.display()));
+        if self.bytes >= SLOW_BYTES_MIN {
+            output::note(&format!("verifying {}", path.display()));
+        }
         let hint = "copy the whole backup again, or use another one";
         if Self::of(path).map_err(|error| error.hint(hint))? != self {
             let problem = format!("{} is damaged, or is from another backup", path.display());

@@ -8,12 +8,11 @@ use std::path::Path;
 
 use ::image::loaded::full_name as full_image_name;
 
-use futures::TryStreamExt;
-use manifests::wire::{ArchivedImage, ArchivedImageList};
+use manifests::wire::{ArchivedImage, ArchivedImageList, BackupReview};
 use serde_json::{Value, json};
 
-use super::directory::{ArchiveChecksum, BackupDirectory, BackupIndex, image_part, unreadable};
-use crate::atomic_file::AtomicFile;
+use super::directory::{BackupDirectory, BackupIndex, image_part, unreadable};
+use super::{contents, download};
 use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::command::top::format_size;
 use crate::exit::CliResult;
@@ -41,20 +40,32 @@ async fn list(cluster: &ClusterConnection) -> CliResult<Option<Vec<ArchivedImage
     }
 }
 
+/// Returns those of the names that are loaded, for a user who may not list them.
+async fn loaded_among(cluster: &ClusterConnection, images: Vec<String>) -> CliResult<Vec<String>> {
+    let forbidden = BackupReview {
+        images,
+        ..BackupReview::default()
+    };
+    Ok(contents::existing(cluster, forbidden).await?.images)
+}
+
 /// Adds the loaded images among `names` to the index.
 pub(super) async fn select(
     cluster: &ClusterConnection,
-    names: &BTreeSet<String>,
+    names: BTreeSet<String>,
     index: &mut BackupIndex,
 ) -> CliResult {
     if names.is_empty() {
         return Ok(());
     }
-    match list(cluster).await? {
-        Some(all) => index.images.extend(all.into_iter().filter(|image| names.contains(&image.name))),
-        None => index.warnings.push(
-            "any images from `stoa image load` are left out, because the backup's user may not read imagearchives".to_owned(),
-        ),
+    if let Some(mut all) = list(cluster).await? {
+        all.retain(|image| names.contains(&image.name));
+        index.images = all;
+        return Ok(());
+    }
+    for name in loaded_among(cluster, Vec::from_iter(names)).await? {
+        let cause = "the backup's user may not read imagearchives".to_owned();
+        index.missing.insert(image_part(&name), cause);
     }
     Ok(())
 }
@@ -73,48 +84,43 @@ pub(super) async fn save(
                 format_size(image.size_bytes)
             ));
             let path = dir.image_file(&image.archive)?;
-            if let Err(error) = Box::pin(download(cluster, &image, &path)).await {
-                index.missing.insert(image_part(&image), error.text());
-                continue;
+            let chunk_path = |chunk| ArchivedImage::chunk_path(&image.archive, chunk);
+            let requests = Vec::from_iter((0..image.chunks()).map(chunk_path));
+            match Box::pin(download::save(cluster, requests, &path)).await {
+                Ok(checksum) => _ = index.image_archives.insert(image.archive.clone(), checksum),
+                Err(error) => {
+                    let part = image_part(&image.name);
+                    index.missing.insert(part, error.text(cluster));
+                    continue;
+                }
             }
-            index
-                .image_archives
-                .insert(image.archive.clone(), ArchiveChecksum::of(&path)?);
         }
         index.images.push(image);
     }
     Ok(())
 }
 
-async fn download(cluster: &ClusterConnection, image: &ArchivedImage, path: &Path) -> CliResult {
-    let mut file = AtomicFile::create(path).await?;
-    for chunk in 0..image.chunks() {
-        let opened = cluster
-            .stream(&ArchivedImage::chunk_path(&image.archive, chunk))
-            .await;
-        let mut body = opened.map_err(|error| cluster.to_cli_error(error))?;
-        while let Some(bytes) = body.try_next().await? {
-            file.write(&bytes).await?;
-        }
-    }
-    file.commit().await
+/// What a restore does about the images of a backup that the cluster lacks.
+#[derive(Default)]
+pub(super) struct ImagePlan<'a> {
+    pub(super) load: Vec<&'a ArchivedImage>,
+    /// The names of those that this user may not load.
+    pub(super) forbidden: Vec<String>,
 }
 
-/// Returns the images of the backup that the cluster lacks.
-pub(super) async fn missing<'a>(
+pub(super) async fn plan<'a>(
     cluster: &ClusterConnection,
     saved: &'a [ArchivedImage],
-) -> CliResult<Vec<&'a ArchivedImage>> {
-    let mut missing = Vec::new();
-    let present = list(cluster).await?;
+) -> CliResult<ImagePlan<'a>> {
+    let mut plan = ImagePlan::default();
+    let Some(present) = list(cluster).await? else {
+        plan.forbidden = Vec::from_iter(saved.iter().map(|image| image.name.clone()));
+        let loaded = loaded_among(cluster, plan.forbidden.clone()).await?;
+        plan.forbidden.retain(|name| !loaded.contains(name));
+        return Ok(plan);
+    };
     for image in saved {
         let name = &image.name;
-        let Some(present) = &present else {
-            output::warn(&[format!(
-                "image {name} is not restored: only an administrator may load images"
-            )]);
-            continue;
-        };
         match present.iter().find(|other| other.name == *name) {
             Some(other) if has_archive(cluster, other).await? => {
                 if other.loaded_at != image.loaded_at {
@@ -123,10 +129,10 @@ pub(super) async fn missing<'a>(
                     )]);
                 }
             }
-            Some(_) | None => missing.push(image),
+            Some(_) | None => plan.load.push(image),
         }
     }
-    Ok(missing)
+    Ok(plan)
 }
 
 /// Servers that were restored from a snapshot know the names, but have no archives.

@@ -6,10 +6,16 @@
 use apiserver::backup::VersionRecord;
 use serde_json::{Map, Value, json};
 
+use super::directory::image_part;
+
 const VERSION: &str = "version";
 
 /// Only ever appended to.
-const STEPS: [fn(&mut Map<String, Value>); 2] = [record_the_end, record_the_data_version];
+const STEPS: [fn(&mut Map<String, Value>); 3] = [
+    record_the_end,
+    record_the_data_version,
+    label_missing_images,
+];
 
 /// Runs the steps that an index lacks. The error completes "the index ...".
 pub(super) fn migrate(index: &mut Value) -> Result<(), &'static str> {
@@ -38,6 +44,17 @@ fn record_the_data_version(index: &mut Map<String, Value>) {
     index.insert("dataVersion".to_owned(), json!(VersionRecord::default()));
 }
 
+/// Release 0.5.0 wrote `image NAME`, which `--exclude` cannot name.
+fn label_missing_images(index: &mut Map<String, Value>) {
+    let Some(Value::Object(missing)) = index.get_mut("missing") else {
+        return;
+    };
+    for (part, cause) in std::mem::take(missing) {
+        let label = part.strip_prefix("image ").map(image_part);
+        missing.insert(label.unwrap_or(part), cause);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use manifests::codec;
@@ -55,6 +72,7 @@ mod tests {
             let mut index = json!({
                 "namespace": "shop", "startedAt": null, "isComplete": is_complete, "objects": [],
                 "claims": {}, "images": [], "imageArchives": {}, "warnings": [],
+                "missing": {"image a/b:1": ""},
             });
             if let Some(has_ended) = stored {
                 index["hasEnded"] = Value::Bool(has_ended);
@@ -62,6 +80,7 @@ mod tests {
             migrate(&mut index).unwrap();
             let index: BackupIndex = codec::from_value(&index).unwrap();
             assert_eq!(index.has_ended, expected);
+            assert!(index.missing.contains_key("images/a/b:1"));
         }
     }
 

@@ -12,12 +12,14 @@ use manifests::kinds::Task;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use super::claims::check_whole;
+use super::exclusions::Exclusions;
 use super::workloads::{self, StoppableWorkload};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::command::claim::ClaimTransfer;
 use crate::command::claim::consumers::list;
 use crate::command::claim::import::{self, ExistingFiles};
-use crate::exit::{CliError, CliResult};
+use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::name::TargetName;
 use crate::runtime::shutdown_token;
 use crate::wait::WaitTimeout;
@@ -92,7 +94,13 @@ impl ClaimOverwrite {
     }
 
     /// Leaves the workloads stopped, so that they start with the objects of the backup.
-    pub(super) async fn run(&self, cluster: &ClusterConnection, timeout: WaitTimeout) -> CliResult {
+    pub(super) async fn run(
+        &self,
+        cluster: &ClusterConnection,
+        timeout: WaitTimeout,
+        exclusions: &Exclusions<'_>,
+        failures: &mut PartialFailure,
+    ) -> CliResult {
         let interrupted = shutdown_token(false)?;
         let stopped = interrupted
             .run_until_cancelled(Box::pin(self.stop(cluster, timeout)))
@@ -106,6 +114,7 @@ impl ClaimOverwrite {
             let imported = Box::pin(import::fill(&transfer, archive, ExistingFiles::Replace)).await;
             // A claim that has just lost its volume is filled like any other lost one.
             imported.map_err(|error| error.hint(STILL_STOPPED))?;
+            failures.check(check_whole(&transfer, name, exclusions));
         }
         Ok(())
     }

@@ -1,16 +1,19 @@
 //! `NamespaceRestorePlan`: what a restore does, from what the cluster has now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use apiserver::backup::export::ExportedObject;
-use manifests::wire::ArchivedImage;
+use apiserver::backup::export::{ExportedObject, RESULTS};
 
 use super::claims::ClaimToFill;
-use super::directory::{BackupDirectory, BackupIndex, SavedClaim};
+use super::directory::{
+    BackupDirectory, BackupIndex, SavedClaim, SavedUpload, claim_part, image_part,
+};
+use super::exclusions::{Exclusions, UPLOADS, split};
+use super::images::ImagePlan;
 use super::objects::{Replacement, RestoredObject};
 use super::overwrite::ClaimOverwrite;
-use super::{CLAIMS, images, warning_line};
+use super::{CLAIMS, images, uploads, warning_line};
 use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
 use crate::kinds::Kinds;
@@ -24,6 +27,7 @@ pub(super) struct RestoreInputs<'a> {
     pub(super) kinds: &'a Kinds,
     pub(super) dir: &'a BackupDirectory,
     pub(super) index: &'a BackupIndex,
+    pub(super) exclusions: &'a Exclusions<'a>,
     /// No object is created or replaced.
     pub(super) is_data_only: bool,
     /// What exists is taken back to the backup.
@@ -32,7 +36,8 @@ pub(super) struct RestoreInputs<'a> {
 
 #[derive(Default)]
 pub(super) struct NamespaceRestorePlan<'a> {
-    pub(super) images: Vec<&'a ArchivedImage>,
+    pub(super) images: ImagePlan<'a>,
+    pub(super) uploads: Vec<(&'a str, &'a SavedUpload)>,
     pub(super) objects: Vec<RestoredObject<'a>>,
     pub(super) claims: Vec<ClaimToFill>,
     pub(super) kept_claims: Vec<TargetName>,
@@ -60,7 +65,8 @@ impl<'a> NamespaceRestorePlan<'a> {
             }
             plan.objects.push(object);
         }
-        plan.images = images::missing(cluster, &index.images).await?;
+        plan.images = images::plan(cluster, &index.images).await?;
+        plan.uploads = Box::pin(uploads::missing(cluster, index)).await?;
         let restored = BTreeSet::from_iter(index.objects.iter().map(ExportedObject::label));
         plan.overwrite = Box::pin(ClaimOverwrite::plan(cluster, overwritten, &restored)).await?;
 
@@ -108,7 +114,8 @@ impl<'a> NamespaceRestorePlan<'a> {
     /// Whether it writes anything.
     pub(super) fn changes_anything(&self) -> bool {
         !self.claims.is_empty()
-            || !self.images.is_empty()
+            || !self.images.load.is_empty()
+            || !self.uploads.is_empty()
             || self.loses_anything()
             || self.objects.iter().any(RestoredObject::is_new)
     }
@@ -122,34 +129,64 @@ impl<'a> NamespaceRestorePlan<'a> {
                 .any(|object| object.replacement.is_some())
     }
 
-    /// Verifies `all` archives, or only those that the plan needs.
+    /// Verifies `all` files, or only those that the plan needs.
     pub(super) fn verify_archives(&self, inputs: RestoreInputs<'_>, all: bool) -> CliResult {
         let RestoreInputs { dir, index, .. } = inputs;
-        for (id, checksum) in &index.image_archives {
-            if all || self.images.iter().any(|image| image.archive == *id) {
-                checksum.verify(&dir.image_file(id)?)?;
-            }
+        let mut needed = BTreeSet::new();
+        for image in &self.images.load {
+            needed.insert(dir.image_file(&image.archive)?);
         }
-        let filled = self.claims.iter().map(|claim| &*claim.name);
-        let needed = BTreeSet::from_iter(
-            filled.chain(self.overwrite.claims.iter().map(|(name, _)| &**name)),
-        );
-        for (name, saved) in &index.claims {
-            if (all || needed.contains(&**name))
-                && let Some(checksum) = saved.archive
-            {
-                checksum.verify(&dir.claim_file(name)?)?;
+        for (name, _) in &self.uploads {
+            needed.insert(dir.upload_file(name)?);
+        }
+        needed.extend(self.claims.iter().filter_map(|claim| claim.archive.clone()));
+        needed.extend(self.overwrite.claims.iter().map(|(_, file)| file.clone()));
+
+        for (file, checksum) in dir.files(index)? {
+            if all || needed.contains(&file) {
+                checksum.verify(&file)?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the parts that the namespace will lack, with the causes.
+    pub(super) fn omissions(&self, inputs: RestoreInputs<'_>) -> BTreeMap<String, String> {
+        let mut omitted = inputs.index.missing.clone();
+        let kept = BTreeSet::from_iter(self.kept_claims.iter().map(|name| claim_part(name)));
+        let claims = BTreeSet::from_iter(inputs.index.claims.keys().map(|name| claim_part(name)));
+        omitted.retain(|part, _| {
+            // A claim without any files fails when it is filled.
+            if claims.contains(part) {
+                return inputs.overwrites && kept.contains(part);
+            }
+            // Work that lacks its Upload is refused by itself, and ended work is never restored.
+            !inputs.is_data_only && ![UPLOADS, RESULTS].contains(&split(part).0)
+        });
+        for name in self
+            .images
+            .forbidden
+            .iter()
+            .filter(|_| !inputs.is_data_only)
+        {
+            let cause = "only an administrator may load images".to_owned();
+            omitted.insert(image_part(name), cause);
+        }
+        omitted
     }
 
     /// Returns each step as a verb and its object.
     pub(super) fn steps(&self) -> Vec<(&'static str, String)> {
         let mut steps = Vec::from_iter(
             self.images
+                .load
                 .iter()
                 .map(|image| ("load", format!("image {}", image.name))),
+        );
+        steps.extend(
+            self.uploads
+                .iter()
+                .map(|(name, _)| ("send", uploads::part(name))),
         );
         let ClaimOverwrite {
             claims,

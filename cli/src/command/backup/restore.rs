@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use apiserver::backup::export::ExportedObject;
+use apiserver::backup::export::{ExportedObject, RESULTS};
 use apiserver::backup::{self, SnapshotKeySource};
-use manifests::storage::VOLUME_NAMESPACE;
 use serde_json::Value;
 
-use super::directory::{BackupDirectory, BackupIndex};
+use super::directory::{BackupDirectory, BackupIndex, claim_part, image_part};
+use super::exclusions::{ExcludeFlags, Exclusions};
 use super::objects::RestoredObject;
 use super::plan::{NamespaceRestorePlan, RestoreInputs, data_of};
-use super::rehearsal::{POLICY_NAME, Rehearsal};
+use super::rehearsal::{self, RehearsalFlags};
 use super::tenant::{self, RehearsalPool};
-use super::{CLAIMS, claims, create, images, warning_line, workloads};
-use crate::cluster::{CliRequest, ClusterConnection};
+use super::{
+    CLAIMS, access, claims, contents, describe_missing, images, uploads, warning_line, workloads,
+};
+use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::header::ObjectIdentity;
@@ -40,12 +42,16 @@ pub(super) struct Args {
     /// Rehearse: restore into this other namespace, isolated and without host names and ports
     #[arg(long, value_name = "NAMESPACE", value_parser = parse_namespace)]
     into: Option<String>,
+    #[command(flatten)]
+    rehearsal: RehearsalFlags,
     /// Write no object; only fill the existing claims that lack their data, or all with --overwrite
     #[arg(long)]
     data_only: bool,
-    /// Leave out objects, e.g. cronjobs,ingress/web
-    #[arg(long, value_delimiter = ',', value_name = "KIND[/NAME]")]
-    exclude: Vec<String>,
+    /// Also bring back Mesos logins, and the Roles and RoleBindings that were deleted or changed
+    #[arg(long)]
+    restore_access: bool,
+    #[command(flatten)]
+    exclude: ExcludeFlags,
     /// How long to wait for Pods to stop, and for the next claim to get an agent; 0 means no limit
     #[arg(long, default_value = "5m", value_name = "DURATION")]
     timeout: WaitTimeout,
@@ -71,14 +77,16 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = connect.cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
     let saved_labels = BTreeSet::from_iter(index.objects.iter().map(ExportedObject::label));
-    exclude(&mut index.objects, &args.exclude, &kinds)?;
+    let exclusions = args.exclude.resolve(&kinds);
+    exclude(&mut index, &exclusions)?;
 
     let present = tenant::present_namespace(&cluster).await?;
     let mut pool = None;
     let mut warnings = Vec::new();
     if args.into.is_some() {
-        (pool, warnings) =
-            Box::pin(prepare_rehearsal(&cluster, &mut index, present.as_ref())).await?;
+        let flags = args.rehearsal;
+        let prepared = rehearsal::prepare(&cluster, &kinds, &mut index, present.as_ref(), flags);
+        (pool, warnings) = Box::pin(prepared).await?;
     } else {
         tenant::check(&cluster, &index, present.as_ref()).await?;
     }
@@ -86,7 +94,7 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         .objects
         .retain(|saved| !args.data_only || saved.resource() == CLAIMS);
     if args.overwrite && !args.data_only && present.is_some() {
-        warnings.extend(Box::pin(newer_objects(&cluster, &saved_labels)).await?);
+        warnings.extend(Box::pin(newer_objects(&cluster, &kinds, &saved_labels)).await?);
     }
 
     let inputs = RestoreInputs {
@@ -94,10 +102,15 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         kinds: &kinds,
         dir: &dir,
         index: &index,
+        exclusions: &exclusions,
         is_data_only: args.data_only,
         overwrites: args.overwrite,
     };
     let plan = Box::pin(NamespaceRestorePlan::new(inputs)).await?;
+    // A rehearsal has only what its users could read at the time of the backup.
+    if !args.restore_access && args.into.is_none() {
+        access::check(&plan.objects, is_same_namespace(&index, present.as_ref()))?;
+    }
     plan.verify_archives(inputs, args.dry_run)?;
     print_plan(&plan, &index, pool.as_ref())?;
     output::warn(&[plan.warnings(inputs), warnings].concat());
@@ -117,6 +130,13 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     .await?;
     let result = if has_changed { "restored" } else { "unchanged" };
     output::line(&format!("namespace {} {result}", index.namespace))?;
+    if !index.results.is_empty() {
+        let results = args.source.join(RESULTS);
+        output::note(&format!(
+            "{} has the results of ended work, which does not run again",
+            results.display()
+        ));
+    }
     if let Some(name) = &args.into {
         output::note(&format!(
             "`stoa delete namespace {name}` ends the rehearsal"
@@ -136,11 +156,22 @@ async fn execute(
     pool: Option<RehearsalPool>,
     timeout: WaitTimeout,
 ) -> CliResult<bool> {
-    let RestoreInputs { cluster, index, .. } = inputs;
+    let RestoreInputs {
+        cluster,
+        index,
+        exclusions,
+        ..
+    } = inputs;
+    let omitted = plan.omissions(inputs);
+    let mut failures = PartialFailure::default();
     let mut has_changed = plan.changes_anything();
-    images::load(cluster, inputs.dir, index, &plan.images).await?;
+    images::load(cluster, inputs.dir, index, &plan.images.load).await?;
     if !plan.overwrite.claims.is_empty() {
-        Box::pin(plan.overwrite.run(cluster, timeout)).await?;
+        Box::pin(
+            plan.overwrite
+                .run(cluster, timeout, exclusions, &mut failures),
+        )
+        .await?;
         let deleted = BTreeSet::from_iter(plan.overwrite.deleted.iter().map(|user| &user.label));
         for object in plan
             .objects
@@ -151,7 +182,6 @@ async fn execute(
         }
     }
 
-    let mut failures = PartialFailure::default();
     let (namespace, contents) = plan.objects.split_at(
         plan.objects
             .partition_point(|object| object.saved.resource() == ("", "namespaces")),
@@ -160,13 +190,23 @@ async fn execute(
     if let Some(pool) = pool {
         pool.create(cluster).await?;
     }
+    for (name, saved) in &plan.uploads {
+        failures.check(Box::pin(uploads::send(cluster, inputs.dir, name, saved)).await);
+    }
     create_objects(contents, index, &mut failures).await?;
     let has_all_objects = failures.result().is_ok();
     has_changed |= Box::pin(workloads::start_stopped(cluster)).await?;
 
     let new = plan.objects.iter().filter(|object| object.is_new());
     let orphans = finish_objects(new, false, &mut failures).await?;
-    Box::pin(claims::fill(cluster, plan.claims, timeout, &mut failures)).await?;
+    Box::pin(claims::fill(
+        cluster,
+        plan.claims,
+        timeout,
+        exclusions,
+        &mut failures,
+    ))
+    .await?;
     // By now, controllers have created the owners that a backup leaves out.
     finish_objects(orphans, has_all_objects, &mut failures).await?;
     claims::check_newer(cluster, index, &mut failures).await?;
@@ -177,11 +217,23 @@ async fn execute(
     for claim in kept.filter(|claim| claim.is_replaced() && !inputs.overwrites) {
         failures.check::<()>(Err(claims::replaced(&claim.name)));
     }
+    if !omitted.is_empty() {
+        let problem = format!("not restored: {}", describe_missing(&omitted));
+        let hint = "to do without them, pass --exclude KIND[/NAME]";
+        failures.check::<()>(Err(CliError::new(problem).hint(hint)));
+    }
     failures.result().map_err(|_printed| {
         CliError::new("the restore is incomplete")
             .hint("remove the causes above, and repeat the command")
     })?;
     Ok(has_changed)
+}
+
+fn is_same_namespace(index: &BackupIndex, present: Option<&Value>) -> bool {
+    let both = tenant::saved_namespace(index).zip(present);
+    both.is_some_and(|(saved, present)| {
+        ObjectIdentity::of(saved).uid == ObjectIdentity::of(present).uid
+    })
 }
 
 fn confirm() -> CliResult {
@@ -192,89 +244,15 @@ fn confirm() -> CliResult {
     prompt::confirm()
 }
 
-/// Rewrites the index for the connection's namespace. Returns the pool to create, and warnings.
-async fn prepare_rehearsal(
-    cluster: &ClusterConnection,
-    index: &mut BackupIndex,
-    present: Option<&Value>,
-) -> CliResult<(Option<RehearsalPool>, Vec<String>)> {
-    let name = &cluster.namespace;
-    if *name == index.namespace {
-        return Err(
-            CliError::usage(format!("--into {name} is the backup's own namespace"))
-                .hint("leave out the flag"),
-        );
-    }
-    if present.is_some() {
-        Box::pin(check_unused(cluster)).await?;
-    }
-
-    let original_pool =
-        tenant::saved_namespace(index).and_then(|saved| tenant::pools_of(saved).into_iter().next());
-    let pool_name = match present {
-        Some(present) => tenant::pools_of(present).into_iter().next(),
-        None => original_pool.as_ref().map(|_| name.clone()),
-    };
-    let mut pool = None;
-    if let Some(original) = &original_pool
-        && pool_name.as_ref() == Some(name)
-    {
-        pool = RehearsalPool::plan(cluster, original, present.is_some()).await?;
-    }
-    // Few users may read it, and most Pods do not need the API.
-    let api = cluster
-        .send(CliRequest::get(
-            "/api/v1/namespaces/default/endpoints/kubernetes",
-        ))
-        .await;
-    let rehearsal = Rehearsal {
-        namespace: name,
-        pool: pool_name
-            .as_deref()
-            .or(original_pool.map(|_| manifests::kinds::pool::DEFAULT_POOL)),
-        api: &api.unwrap_or_default().value,
-    };
-    Ok((pool, rehearsal.rewrite(index)))
-}
-
-/// Fails unless the namespace is a rehearsal, or as empty as that of a new tenant. Otherwise its work
-/// would be cut off by the rehearsal's policy, and could read the backup's Secrets.
-async fn check_unused(cluster: &ClusterConnection) -> CliResult {
-    const OF_NEW_TENANT: [&str; 6] = [
-        "limitranges",
-        "namespaces",
-        "networkpolicies",
-        "resourcequotas",
-        "rolebindings",
-        "serviceaccounts",
-    ];
-    let name = &cluster.namespace;
-    let refusal = |problem: &str| {
-        let problem = format!("namespace {name} {problem}; nothing was written");
-        Err(CliError::new(problem).hint("choose a new name for --into"))
-    };
-    if name == "default" || name.starts_with("kube-") || name == VOLUME_NAMESPACE {
-        return refusal("belongs to the cluster");
-    }
-
-    let objects = Box::pin(create::read_namespace(cluster)).await?.objects;
-    let policy = format!("networkpolicies/{POLICY_NAME}");
-    if objects.iter().any(|object| object.label() == policy) {
-        return Ok(());
-    }
-    let mut used = objects.iter();
-    match used.find(|object| !OF_NEW_TENANT.contains(&&*object.plural)) {
-        Some(object) => refusal(&format!("is no rehearsal, and has {}", object.label())),
-        None => Ok(()),
-    }
-}
-
 /// Returns a warning about the objects of the namespace that the backup does not have.
 async fn newer_objects(
     cluster: &ClusterConnection,
+    kinds: &Kinds,
     saved: &BTreeSet<String>,
 ) -> CliResult<Option<String>> {
-    let present = Box::pin(create::read_namespace(cluster)).await?;
+    let present = Box::pin(contents::read(cluster, kinds, &Exclusions::default()))
+        .await?
+        .export;
     let mut newer = Vec::from_iter(present.objects.iter().map(ExportedObject::label));
     newer.retain(|label| !saved.contains(label));
     Ok(
@@ -310,33 +288,25 @@ fn read(args: &Args, dir: &BackupDirectory, namespace: Option<&str>) -> CliResul
     }
 }
 
-fn exclude(objects: &mut Vec<ExportedObject>, words: &[String], kinds: &Kinds) -> CliResult {
-    let names = |word: &str, saved: &ExportedObject| {
-        let own = ObjectIdentity::of(&saved.object).name;
-        let (kind, name) = word.split_once('/').unwrap_or((word, own));
-        // The cluster may lack the kind.
-        name == own
-            && (kind == saved.plural
-                || kinds
-                    .resolve(kind)
-                    .is_ok_and(|it| it.id() == saved.resource()))
-    };
-    if let Some(unknown) = words
-        .iter()
-        .find(|word| !objects.iter().any(|saved| names(word, saved)))
-    {
-        return Err(
-            CliError::usage(format!("--exclude: the backup has no {unknown:?}"))
-                .hint("--dry-run prints the names"),
-        );
+fn exclude(index: &mut BackupIndex, exclusions: &Exclusions<'_>) -> CliResult {
+    exclusions.check(&index.objects, &index.missing)?;
+    for claim in &index.objects {
+        if claim.resource() == CLAIMS && exclusions.covers_object(claim) {
+            let name = ObjectIdentity::of(&claim.object).name;
+            index.missing.remove(&claim_part(name));
+            output::warn(&[format!(
+                "{} is excluded; if it is missing, a StatefulSet creates it empty",
+                claim.label()
+            )]);
+        }
     }
-    let excluded = objects.extract_if(.., |saved| words.iter().any(|word| names(word, saved)));
-    for claim in excluded.filter(|saved| saved.resource() == CLAIMS) {
-        output::warn(&[format!(
-            "{} is excluded; if it is missing, a StatefulSet creates it empty",
-            claim.label()
-        )]);
-    }
+
+    exclusions.remove(&mut index.objects, &mut index.missing);
+    let is_kept = |part: String| !exclusions.covers(&part);
+    index
+        .images
+        .retain(|image| is_kept(image_part(&image.name)));
+    index.uploads.retain(|name, _| is_kept(uploads::part(name)));
     Ok(())
 }
 

@@ -20,13 +20,8 @@ pub(super) fn run(args: &Args) -> CliResult {
     let dir = BackupDirectory::new(&args.dir, &args.key_file)?;
     let index = dir.read_parts()?;
     let mut failures = PartialFailure::default();
-    for (id, checksum) in &index.image_archives {
-        failures.check(checksum.verify(&dir.image_file(id)?));
-    }
-    for (name, claim) in &index.claims {
-        if let Some(checksum) = claim.archive {
-            failures.check(checksum.verify(&dir.claim_file(name)?));
-        }
+    for (file, checksum) in dir.files(&index)? {
+        failures.check(checksum.verify(&file));
     }
     if let Some(incomplete) = index.incompleteness() {
         return Err(CliError::new(incomplete));

@@ -68,6 +68,15 @@ pub(in crate::command) async fn send(
         chunks,
         user: String::new(),
     };
+    send_hashed(cluster, spec, source).await
+}
+
+/// Like [`send`], for content whose chunks are known. An empty `user` is the connection's.
+pub(in crate::command) async fn send_hashed(
+    cluster: &ClusterConnection,
+    spec: UploadSpec,
+    source: Arc<dyn ChunkSource>,
+) -> CliResult<SentUpload> {
     let mut sender = UploadSender {
         cluster,
         source,

@@ -306,6 +306,7 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
             "runhistories/x/log?uid=u",
             "runhistories/x/archive?uid=u&path=stdout",
             "runhistories/x/archive?path=stdout",
+            "backupreviews",
             "uploadrequests",
             "uploads/x/chunk?sha256=0",
             "uploads/x/chunk?local=true",

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use manifests::kinds::TaskSpec;
+use manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
 use manifests::ports;
 use serde_json::Value;
 
@@ -54,6 +55,8 @@ pub(crate) struct PodSecurityLevels {
     pub(crate) waives_permissions: bool,
     /// Each is `HOST`, `HOST:PORT` or `*`.
     pub(crate) uri_hosts: Vec<String>,
+    /// Whether an image may be a path of the host, for a writer who has the permission `hostpaths`.
+    allows_local_images: bool,
 }
 
 impl PodSecurityLevels {
@@ -75,6 +78,8 @@ impl PodSecurityLevels {
             waives_permissions: namespace["metadata"]["name"] == "kube-system"
                 || label(namespace, "enforce") == "privileged",
             uri_hosts: hosts.map(|host| host.trim().to_owned()).collect(),
+            allows_local_images: namespace["metadata"]["annotations"][LOCAL_IMAGES_ANNOTATION]
+                == "true",
         }
     }
 }
@@ -106,18 +111,24 @@ impl PodSecurityLevel {
     }
 
     /// What the task must change to meet this level. Each entry begins with the path of a field in the spec.
-    pub(crate) fn violations(self, spec: &TaskSpec, uri_hosts: &[String]) -> BTreeSet<String> {
+    pub(crate) fn violations(
+        self,
+        spec: &TaskSpec,
+        levels: &PodSecurityLevels,
+    ) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         if self == Self::Privileged {
             return found;
         }
+        let is_allowed = |field: &str| levels.allows_local_images && field.ends_with("image");
         let paths = process::host_paths(spec).into_iter();
+        let paths = paths.filter(|field| !is_allowed(field));
         found.extend(paths.map(|field| format!("{field} must not name a path of the host")));
         let shared = process::host_kernel_fields(spec).into_iter();
         found.extend(shared.map(|field| format!("{field} must not affect the host")));
         // The agent fetches from the host's network, to which no NetworkPolicy applies.
         let is_listed = |host: &str| {
-            let mut listed = uri_hosts.iter();
+            let mut listed = levels.uri_hosts.iter();
             listed.any(|one| one == "*" || one.eq_ignore_ascii_case(host))
         };
         let unlisted = process::uri_hosts(spec).filter(|(_, host)| !is_listed(host));

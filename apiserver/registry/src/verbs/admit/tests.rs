@@ -175,6 +175,23 @@ fn the_plugins_share_one_decoded_spec_of_a_task() {
 }
 
 #[test]
+fn a_level_may_allow_local_images_to_those_who_have_the_permission() {
+    let task = object("Task", json!({"framework": "f", "image": "oci:/app:1"}));
+    let mut fixture = AdmissionFixture::new();
+    fixture.enforce_baseline("");
+    assert!(fixture.create(&task).unwrap_err().contains("violates"));
+
+    let metadata = json!({"name": "n", "annotations": {"stoa.dev/local-images": "true"}});
+    let namespace = json!({"kind": "Namespace", "metadata": metadata});
+    fixture.patch("", &namespace).unwrap();
+    fixture.clone().create(&task).unwrap();
+
+    fixture.user = User::new("bob", "users");
+    fixture.authorizer = Authorizer::with_roles(Arc::default());
+    assert!(fixture.create(&task).unwrap_err().contains("hostpaths"));
+}
+
+#[test]
 fn the_decoded_spec_follows_the_json_which_keeps_unknown_fields() {
     let mut task =
         DraftObject::from(json!({"spec": {"priority": 1, "resources": {}, "newer": true}}));
