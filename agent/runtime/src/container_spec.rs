@@ -18,7 +18,7 @@ use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
 use manifests::kinds::submission::Submission;
-use manifests::kinds::{MesosContainer, MesosTerminal, PodSettings, Security, Volume};
+use manifests::kinds::{MesosContainer, MesosRlimit, MesosTerminal, PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
 pub use self::directives::{
@@ -103,6 +103,9 @@ pub struct RunContainers {
     /// The Pod's own settings, if the task runs a Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Box<PodSettings>>,
+    /// The task's `rlimits`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rlimits: Vec<MesosRlimit>,
     /// The Mesos settings, if the task is a Mesos task or executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesos: Option<Box<MesosContainer>>,
@@ -254,6 +257,9 @@ pub struct PreparedResources {
     /// The supplementary groups that the devices need.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub device_groups: Vec<u32>,
+    /// For each NVIDIA card that the agent has allocated: its position on the host by PCI address, if known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nvidia_cards: Vec<Option<usize>>,
     /// The run's directory for the writable layers of its containers. It is removed with the run.
     #[serde(default)]
     pub changes: PathBuf,

@@ -50,8 +50,8 @@ pub(crate) use limits::{
 pub use limits::{CgroupLimits, CgroupVersion, settings};
 pub(crate) use process_set::{ProcessAction, ProcessSet};
 pub use requests::RunRequests;
-pub(crate) use spec::{NamespaceUser, PrivateDirs};
 pub use spec::{FetchSpec, LogRotation, RunSpec, parent_volumes};
+pub(crate) use spec::{NamespaceUser, PrivateDirs};
 pub use start_blocker::{MissingAccount, StartBlocker};
 pub use stop::{DEFAULT_GRACE_MS, Kill, ShutdownSchedule, StopReason};
 

@@ -69,6 +69,9 @@ impl DoctorPlan {
         {
             checks.push(blocking("disk", move || vec![host::disk(&dir, keep_free)]));
         }
+        if let Some(dir) = self.agent_dir.clone() {
+            checks.push(blocking("disk", move || host::noexec(&dir)));
+        }
         checks.push(blocking("disk", host::volume_tools));
         checks.push(blocking("clock", || vec![host::clock()]));
         checks.push(self.check_cluster().boxed());

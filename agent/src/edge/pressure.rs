@@ -6,6 +6,7 @@ mod disk_meter;
 mod disk_relief;
 mod evictor;
 mod files;
+mod host_size;
 mod idle_cpus;
 mod index_files;
 mod report;
@@ -28,6 +29,7 @@ use tracing::{debug, warn};
 use self::disk_relief::DiskReliever;
 pub(crate) use self::evictor::RunEvictor;
 pub(crate) use self::files::{DeletedFileHolders, run_files};
+pub(crate) use self::host_size::HostSize;
 pub(crate) use self::report::report_conditions;
 use self::usage::RunUsageMeter;
 pub(crate) use self::usage::charged_disk_usage;
@@ -48,6 +50,7 @@ pub(crate) struct PressureMonitor {
     /// Disk space to keep free.
     pub(crate) min_free: DiskThreshold,
     pub(crate) limits: AllocatableLimits,
+    pub(crate) size: HostSize,
     pub(crate) evictor: Arc<RunEvictor>,
     /// `Options::oversubscription_window`.
     pub(crate) oversubscription_window: Option<Duration>,
@@ -66,7 +69,9 @@ impl PressureMonitor {
         let evictor = self.evictor.clone();
         let window = self.oversubscription_window;
         let disk = DiskReliever::new(evictor.clone(), run_queries, self.min_free);
+        let report_size = Box::pin(self.size.report(&client, &agent));
         tokio::select! {
+            () = report_size => {}
             () = idle_cpus::run(&evictor, window, &client, &agent) => {}
             () = report_conditions(&client, &agent, memory.subscribe()) => {}
             () = report_conditions(&client, &agent, pids.subscribe()) => {}
@@ -80,6 +85,7 @@ impl PressureMonitor {
         let mut manager = PressureManager::default();
         let mut meter = RunUsageMeter::default();
         loop {
+            self.limits.memory_bytes = self.size.refresh();
             if let Err(error) = self.limits.enforce() {
                 debug!(%error, "cannot limit all tasks together yet");
             }

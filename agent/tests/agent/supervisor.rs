@@ -314,9 +314,17 @@ pub(crate) fn a_command_has_its_sandbox_outputs_session_and_nothing_else() {
         "has no descriptor that this test would not pass on too"
     );
     let extra = lines[4..].iter().filter(|line| {
-        !["PATH=", "PWD=", "SHLVL=", "_=", "OLDPWD="]
-            .iter()
-            .any(|v| line.starts_with(v))
+        // The last is set on a host with logind.
+        ![
+            "PATH=",
+            "PWD=",
+            "SHLVL=",
+            "_=",
+            "OLDPWD=",
+            "XDG_SESSION_CLASS=",
+        ]
+        .iter()
+        .any(|v| line.starts_with(v))
     });
     assert_eq!(extra.count(), 0, "{stdout}");
 }

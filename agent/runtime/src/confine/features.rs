@@ -80,6 +80,7 @@ impl HostFeatures {
             (true, Ability::Submissions),
             (true, Ability::Evictions),
             (true, Ability::Pilots),
+            (true, Ability::Rlimits),
             (images, Ability::SentFiles),
             (self.has_loop_mounts(), Ability::Nfs),
             (self.has_loop_mounts(), Ability::BlockVolumes),

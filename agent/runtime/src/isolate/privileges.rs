@@ -70,7 +70,7 @@ impl PlanContext<'_> {
                 privileged: false,
                 read_only: read_only.unwrap_or(false),
                 identity: None,
-                namespace_user: Some(namespace_user::step(user)?),
+                namespace_user: Some(namespace_user::step(user, &self.prepared.device_groups)?),
                 filter: self.seccomp_policy(false, Some(0), wanted)?,
                 allows_escalation: false,
             });

@@ -27,7 +27,7 @@ use crate::edge::event_writer::PodEventWriter;
 use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::migrations::{self, AgentMigrationError};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
-use crate::edge::pressure::{PressureMonitor, RunEvictor};
+use crate::edge::pressure::{HostSize, PressureMonitor, RunEvictor};
 use crate::edge::service_network::StartingSockets;
 use crate::edge::service_network::listeners::ListenerSettings;
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
@@ -180,6 +180,7 @@ impl Service {
             oversubscription_window: window,
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             limits,
+            size: HostSize::new(self.options.resources.clone(), &self.resources),
             evictor: Arc::new(RunEvictor {
                 data_dir: self.data_dir.clone(),
                 events: events.clone(),

@@ -261,6 +261,7 @@ pub(crate) fn missing_on_host(not_enforced: &[String], errors: &[LogLine<'_>]) -
             || is_connection_error(line)
             || line.says(&["unreachable", "enetunreach"])
     });
+    let is_denied = errors.iter().any(|line| line.says(&["permission denied"]));
 
     // The agent reports each entry as `FEATURE: DETAIL`.
     let missing = not_enforced
@@ -268,6 +269,7 @@ pub(crate) fn missing_on_host(not_enforced: &[String], errors: &[LogLine<'_>]) -
         .filter_map(|entry| match entry.split_once(": ")? {
             ("users", detail) if is_about_users => Some(detail),
             ("uplink", detail) if is_about_network => Some(detail),
+            ("exec", detail) if is_denied => Some(detail),
             _ => None,
         });
     missing

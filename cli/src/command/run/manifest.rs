@@ -305,9 +305,14 @@ fn gpu_selector(flags: &TaskFlags) -> CliResult<Value> {
             "expected a size with a unit, e.g. 40Gi",
         ));
     }
+    // A card that is sold with "80GB" has 80 GiB.
+    let to_quantity = |size: &str| match size.strip_suffix("GB").or(size.strip_suffix("GiB")) {
+        Some(number) => format!("{number}Gi"),
+        None => docker_size_to_quantity(size),
+    };
     Ok(json!(GpuSelector {
         model: model.map(str::to_owned),
-        memory: flags.gpu_memory.as_deref().map(docker_size_to_quantity),
+        memory: flags.gpu_memory.as_deref().map(to_quantity),
     }))
 }
 

@@ -86,6 +86,7 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
         revocable: annotations.is_revocable,
         expected_duration: annotations.expected_duration,
         uris: annotations.uris,
+        rlimits: annotations.rlimits,
         submission: annotations.submission,
         gpu_selector: annotations.gpu_selector,
         ..TaskSpec::default()

@@ -23,7 +23,7 @@ pub(in crate::edge::process) fn prevent_sessions<'a>(
     plan: &ProcessPlan,
     env: &mut BTreeMap<&'a str, &'a str>,
 ) {
-    if !plan.has_image() && last_change().is_some() {
+    if may_open_session(plan) && last_change().is_some() {
         env.insert("XDG_SESSION_CLASS", "none");
     }
 }
