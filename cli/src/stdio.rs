@@ -48,7 +48,7 @@ impl StdStream {
 }
 
 /// Returns whatever is behind standard output, to read or change its mode.
-pub(crate) fn stdout_file() -> io::Result<File> {
+pub(crate) fn output_file() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::Value;
 
 use crate::exit::{CliError, CliResult};
-use crate::stdio::stdout_file;
+use crate::stdio::output_file;
 
 /// The permissions of the group and of others. The group's also bound those of an access control list.
 const SHARED_BITS: u32 = 0o077;
@@ -18,7 +18,7 @@ const SHARED_BITS: u32 = 0o077;
 /// # Errors
 /// The file is another user's, or its file system has no modes.
 pub(crate) fn make_private() -> CliResult {
-    let restricted = stdout_file().and_then(|file| restrict(&file));
+    let restricted = output_file().and_then(|file| restrict(&file));
     restricted.map_err(|error| {
         CliError::new("the output has a credential, and its file cannot be made private")
             .with_cause(error)
