@@ -5,6 +5,8 @@
 //! - `configs/DIGITS`: each image's config, by digest. The mtime is the time of last use.
 //! - `layers/DIGITS/`: each unpacked layer, by chain ID. It is renamed into place once it is
 //!   durable.
+//! - `totals/DIGITS`, `damaged/DIGITS/`: each layer's size, and its copies that no longer had it
+//!   (`image_store/layer_checks.rs`).
 //! - `access/DIGITS/KEY`: an empty file for each group of pulls that has downloaded a layer.
 //! - `names/KEY`: the image that a reference resolved to.
 //! - `loaded/KEY`: a name of an uploaded image, which is never collected (`image_store/loaded.rs`).
@@ -12,6 +14,7 @@
 //! - `runs/RUN/DIGITS`: an empty file for each image or Upload that a run uses.
 //! - `drafts/`: entries that are being created or deleted. Emptied when the agent starts.
 
+mod layer_checks;
 mod loaded;
 mod names;
 mod uploads;
@@ -33,6 +36,7 @@ use runtime::edge::kernel::clock;
 use rustix::fs::syncfs;
 use tracing::{info, warn};
 
+use self::layer_checks::LayerChecks;
 use super::layer_dir::inherit_dir_attributes;
 use super::lower_links::follow_lower_links;
 use crate::digest::{Digest, chain_ids};
@@ -55,6 +59,7 @@ pub(super) struct ImageStore {
     /// updated. Holds the ids of the images that are being loaded, once for each load.
     refs_lock: Mutex<Vec<Digest>>,
     next_staging_id: AtomicU64,
+    checks: Arc<LayerChecks>,
 }
 
 /// A temporary file or directory, deleted on drop unless it was renamed into place.
@@ -96,6 +101,7 @@ impl ImageStore {
         }
         release_finished_runs(&data_dir, &dir)?;
         Ok(Self {
+            checks: Arc::new(LayerChecks::new(dir.clone())),
             dir,
             data_dir,
             platform,
@@ -127,15 +133,17 @@ impl ImageStore {
         run: &RunId,
     ) -> io::Result<Option<UnpackedImage>> {
         let id = &record.id;
-        let _guard = self.lock_refs();
         let Some(config) = self.config(id) else {
             return Ok(None);
         };
-        let mut layers: Vec<PathBuf> = chain_ids(&config.diff_ids)
-            .iter()
-            .map(|chain| self.layer_path(chain))
-            .collect();
-        if !layers.iter().all(|layer| layer.is_dir()) {
+        let chains = chain_ids(&config.diff_ids);
+        self.checks.check_due(&chains);
+
+        let _guard = self.lock_refs();
+        let mut layers = Vec::from_iter(chains.iter().map(|chain| self.layer_path(chain)));
+        // The image may have been collected during the check.
+        let has_config = self.configs_dir().join(id.hex()).exists();
+        if !has_config || !layers.iter().all(|layer| layer.is_dir()) {
             return Ok(None);
         }
         layers.reverse();
@@ -151,9 +159,28 @@ impl ImageStore {
     /// Stores an image's config and marks the image as used by the run. Called before the image's
     /// layers are fetched.
     pub(super) fn reserve(&self, id: &Digest, config: &[u8], run: &RunId) -> io::Result<()> {
-        let _guard = self.lock_refs();
+        let guard = self.lock_refs();
         self.write(&self.configs_dir().join(id.hex()), config)?;
-        self.mark_used(id, run)
+        self.mark_used(id, run)?;
+        drop(guard);
+        // The pull must not count on a damaged layer of another image.
+        self.checks.check_due(&self.chains(id));
+        Ok(())
+    }
+
+    /// Returns the path of an image's first layer that the store lacks.
+    pub(super) fn missing_layer(&self, id: &Digest) -> Option<PathBuf> {
+        let mut layers = self
+            .chains(id)
+            .into_iter()
+            .map(|chain| self.layer_path(&chain));
+        layers.find(|layer| !layer.is_dir())
+    }
+
+    /// Returns the chain IDs of an image's layers, or none if its config is missing.
+    fn chains(&self, id: &Digest) -> Vec<Digest> {
+        let config = self.config(id);
+        config.map_or_else(Vec::new, |config| chain_ids(&config.diff_ids))
     }
 
     /// Removes a run's references to its images.
@@ -215,6 +242,7 @@ impl ImageStore {
         let implied =
             follow_lower_links(staging.path(), implied, below, self.staging_path().path())?;
         inherit_dir_attributes(staging.path(), &implied, below)?;
+        self.checks.record(chain, staging.path())?;
         // Without the sync, a layer with empty files would look complete after a power loss.
         syncfs(File::open(staging.path())?)?;
         fs::rename(staging.path(), self.layer_path(chain))
@@ -304,13 +332,21 @@ impl ImageStore {
             }
         }
         let mut gone = Vec::new();
-        for name in self.list_dir("layers")? {
-            if Digest::from_hex(&name).is_some_and(|chain| !needed.contains(&chain)) {
-                let staging = self.staging_path();
-                fs::rename(self.dir.join("layers").join(name), staging.path())?;
-                gone.push(staging);
+        for subdir in ["layers", "damaged"] {
+            for name in self.list_dir(subdir)? {
+                if Digest::from_hex(&name).is_some_and(|chain| !needed.contains(&chain)) {
+                    let staging = self.staging_path();
+                    fs::rename(self.dir.join(subdir).join(name), staging.path())?;
+                    gone.push(staging);
+                }
             }
         }
+        for name in self.list_dir("totals")? {
+            if Digest::from_hex(&name).is_some_and(|chain| !needed.contains(&chain)) {
+                fs::remove_file(self.dir.join("totals").join(name))?;
+            }
+        }
+        self.checks.retain(|chain| needed.contains(chain));
         for name in self.list_dir("access")? {
             if Digest::from_hex(&name).is_some_and(|chain| !needed.contains(&chain)) {
                 remove_tree(&self.dir.join("access").join(name))?;

@@ -220,9 +220,13 @@ impl ImageManager {
             // A concurrent load may replace the image between the two steps.
             while let Some(id) = store.loaded_id(&full)? {
                 if tried.replace(id.clone()).as_ref() == Some(&id) {
-                    return Err(io::Error::other(
-                        "some of its files are missing; load it again",
-                    ));
+                    let part = store.missing_layer(&id).map_or_else(
+                        || "configuration".to_owned(),
+                        |layer| format!("layer {}", layer.display()),
+                    );
+                    return Err(io::Error::other(format!(
+                        "its {part} is damaged or missing; load it again"
+                    )));
                 }
                 let name = name.clone();
                 let version = None;

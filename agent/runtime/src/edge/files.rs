@@ -59,7 +59,8 @@ pub fn write_marker(path: &Path, content: &str) -> io::Result<()> {
     })
 }
 
-pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
+/// Removes a file, unless it is missing.
+pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
         Ok(()) | Err(_) => Ok(()),

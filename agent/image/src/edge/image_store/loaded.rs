@@ -33,14 +33,17 @@ impl ImageStore {
     }
 
     /// Stores an image's config, and protects the image from collection until [`Self::end_load`],
-    /// which must follow also after an error.
+    /// which must follow also after an error. Moves its damaged layers away.
     pub(in crate::edge) fn start_load(&self, id: &Digest, config: &[u8]) -> io::Result<()> {
         self.lock_refs().push(id.clone());
         // A loaded image's synced config must not be replaced by one that is not synced yet.
-        match self.config(id) {
-            Some(_) => Ok(()),
-            None => self.write(&self.configs_dir().join(id.hex()), config),
+        if self.config(id).is_none() {
+            self.write(&self.configs_dir().join(id.hex()), config)?;
         }
+        for chain in self.chains(id) {
+            self.checks.check(&chain);
+        }
+        Ok(())
     }
 
     /// Makes the images and their names durable. Returns the images that had these names before.

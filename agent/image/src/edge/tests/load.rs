@@ -163,3 +163,37 @@ async fn as_root_one_image_of_an_archive_can_be_selected() {
     let names: Vec<_> = loaded.into_iter().map(|image| image.name).collect();
     assert_eq!(names, ["docker.io/library/b:latest"]);
 }
+
+#[tokio::test]
+#[ignore = "system tier: needs root"]
+async fn as_root_a_damaged_layer_is_refused_until_it_is_loaded_again() {
+    let mut fixture = ImageFixture::new();
+    let saved = archive(&[("app", &TestImage::new("1"))], true);
+    fixture.load(&saved).await.unwrap();
+    let top = fixture.pull("a", "app", None).await.unwrap().layers[0].clone();
+    let file = top.join("app");
+
+    // A load checks at once, although a use has just done so.
+    fs::write(&file, "").unwrap();
+    fixture.load(&saved).await.unwrap();
+    assert_eq!(fs::read(&file).unwrap(), b"1");
+
+    fs::write(&file, "").unwrap();
+    fixture.store = ImageFixture::open(&fixture.data_dir);
+    let refused = fixture.pull("a", "app", None).await.unwrap_err();
+    let named = format!("{} is damaged", top.display());
+    assert!(refused.contains(&named), "{refused}");
+    fixture.load(&saved).await.unwrap();
+    assert_eq!(fs::read(&file).unwrap(), b"1");
+
+    // The layers of 0.5.0 have no totals.
+    let images = fixture.data_dir.images();
+    fs::remove_dir_all(images.join("totals")).unwrap();
+    fixture.store = ImageFixture::open(&fixture.data_dir);
+    fixture.pull("a", "app", None).await.unwrap();
+
+    fixture.store.release(&RunId::new("a", 0).unwrap());
+    let name = "docker.io/library/app:latest".to_owned();
+    fixture.store.unload(name).await.unwrap();
+    assert_eq!(fs::read_dir(images.join("damaged")).unwrap().count(), 0);
+}
