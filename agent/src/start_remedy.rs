@@ -1,7 +1,7 @@
 //! What an operator can do about a host that cannot start runs.
 
 /// By a part of the failure. Its error has crossed processes as text, and only this advice depends on it.
-const REMEDIES: [(&str, &str); 13] = [
+const REMEDIES: [(&str, &str); 17] = [
     ("or unmounted", "mount it again, or restart the agent"),
     (
         "cgroup",
@@ -28,8 +28,24 @@ const REMEDIES: [(&str, &str); 13] = [
         "the host or the agent has reached its limit on processes; see kernel.pid_max, kernel.threads-max and TasksMax",
     ),
     (
+        "other users cannot use it",
+        "correct the mode with chmod: 666 for a device, 755 for /dev",
+    ),
+    (
         "/dev/null",
         "run `rm -f /dev/null; mknod -m 666 /dev/null c 1 3`",
+    ),
+    (
+        "/dev/zero",
+        "run `rm -f /dev/zero; mknod -m 666 /dev/zero c 1 5`",
+    ),
+    (
+        "/dev/random",
+        "run `rm -f /dev/random; mknod -m 666 /dev/random c 1 8`",
+    ),
+    (
+        "/dev/urandom",
+        "run `rm -f /dev/urandom; mknod -m 666 /dev/urandom c 1 9`",
     ),
     ("/proc/self/stat", "run `mount -t proc proc /proc`"),
     ("start the supervisor", "install Stoa's program again"),

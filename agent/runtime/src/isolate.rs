@@ -28,6 +28,7 @@ pub(crate) use self::account::ResolvedUser;
 pub use self::account::find as find_account;
 pub use self::command::port_variables;
 pub use self::expand::expand;
+pub(crate) use self::files::NETWORK_FILES;
 pub use self::files::SANDBOX;
 pub use self::namespace_user::command_steps;
 pub use self::pilot::{INDEX_PLACEHOLDER, INDEX_VARIABLES};

@@ -255,8 +255,8 @@ impl Service {
         let data_dir = self.data_dir.clone();
         let found = spawn_blocking(move || {
             let mut found = recover::recover_runs(&data_dir)?;
-            recover::relocate_pods(&data_dir, &cgroups, &mut found);
-            recover::restore_cgroups(&cgroups, &found);
+            recover::relocate_pods(&data_dir, &cgroups, &mut found.runs);
+            recover::restore_cgroups(&cgroups, &found.runs);
             recover::remove_leftovers(&data_dir, &cgroups).map(|()| found)
         });
         let found = found
@@ -271,8 +271,9 @@ impl Service {
             retention_ms: self.options.retention_ms,
             mesos: self.endpoint.mesos_environment(),
         });
-        info!(runs = found.len(), "recovered the runs on disk");
-        for run in found {
+        core.note_empty_records(found.empty_records);
+        info!(runs = found.runs.len(), "recovered the runs on disk");
+        for run in found.runs {
             let is_unreported = run.disk_state.end.is_some() && !run.disk_state.reported;
             let effects = core.adopt(&run.id, run.spec, run.disk_state, clock::now_ms());
             let dir = self.data_dir.run(&run.id);

@@ -77,7 +77,7 @@ impl StandbyLink {
             .stderr(Stdio::null())
             .spawn()?;
         drop(command);
-        std::thread::spawn(move || child.wait());
+        std::thread::Builder::new().spawn(move || child.wait())?;
         channel::send(&own, config, sockets, Some(listener.as_fd()))?;
         fs::rename(draft, socket_path(&dir, SOCKET_NAME))?;
         Ok(Self(own))

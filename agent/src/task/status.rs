@@ -10,7 +10,7 @@ use manifests::lifecycle::{self, TaskEvent, TaskState};
 use runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use runtime::pilot::JournalUpdate;
 use runtime::stop::KillStage;
-use runtime::{RunExit, StartBlocker, StopReason};
+use runtime::{ExitCause, RunExit, StartBlocker, StopReason};
 use serde_json::{Value, json};
 
 use super::containers_report::ContainersReport;
@@ -436,7 +436,8 @@ fn final_status(
         };
     }
     let cause = end.effective_stop(stop_reason);
-    if cause.is_some_and(StopReason::is_failure)
+    let is_forgotten = end.cause == ExitCause::Forgotten && status.state == TaskState::Lost;
+    if (is_forgotten || cause.is_some_and(StopReason::is_failure))
         && let Some(fault) = &notes.failure
     {
         let message = Some(fault.clone());

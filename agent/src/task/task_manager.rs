@@ -129,6 +129,8 @@ pub enum Effect {
 pub struct TaskManager {
     settings: TaskManagerSettings,
     runs: BTreeMap<RunId, RunEntry>,
+    /// The files of the runs that were found on disk without records.
+    empty_records: BTreeMap<RunId, PathBuf>,
     timers: BTreeSet<(u64, RunId)>,
     /// The latest runs whose removal was scheduled, with its time, by namespace.
     retained: BTreeMap<String, VecDeque<(u64, RunId)>>,
@@ -160,6 +162,7 @@ impl TaskManager {
         Self {
             settings,
             runs: BTreeMap::new(),
+            empty_records: BTreeMap::new(),
             timers: BTreeSet::new(),
             retained: BTreeMap::new(),
             unsorted: BTreeSet::new(),
@@ -174,6 +177,11 @@ impl TaskManager {
             is_shutting_down: false,
             shutdown: None,
         }
+    }
+
+    /// Remembers the files to name if the servers say that one of these runs has started.
+    pub(crate) fn note_empty_records(&mut self, files: BTreeMap<RunId, PathBuf>) {
+        self.empty_records = files;
     }
 
     /// Adopts a run found on disk. If the run was claimed by a supervisor and has not ended, that

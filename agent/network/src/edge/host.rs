@@ -157,7 +157,10 @@ fn remove_run(id: &RunId, dir: &NetworkDir) -> io::Result<()> {
             let executor = builder.enable_all().build()?;
             executor.block_on(plugins::delete_recorded(&options, id, dir, &record))
         };
-        let deleted = thread::scope(|scope| scope.spawn(delete).join());
+        let deleted = thread::scope(|scope| {
+            let spawned = thread::Builder::new().spawn_scoped(scope, delete);
+            spawned.map(thread::ScopedJoinHandle::join)
+        })?;
         deleted.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     }
     dir.remove()

@@ -122,7 +122,7 @@ pub(super) fn is_pinned(path: &Path) -> bool {
 /// A thread that has left the host's namespace cannot be reused.
 fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
-        let thread = scope.spawn(work).join();
+        let thread = thread::Builder::new().spawn_scoped(scope, work)?.join();
         thread.unwrap_or_else(|_panic| Err(io::Error::other("the network setup thread panicked")))
     })
 }

@@ -41,7 +41,7 @@ const READ_ONLY_PATHS: [&str; 5] = [
 ];
 
 /// Host files that are mounted into a container that has an image and uses the host network.
-const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+pub(crate) const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 
 /// Size of the tmpfs that hides the agent's data directory. It only holds the sandbox's parent
 /// directories.

@@ -1,6 +1,7 @@
 //! Executes the task manager's effects off the main loop and reports their results as events.
 
 mod checkpoint;
+mod standard_devices;
 mod start_check;
 mod workers;
 

@@ -1,6 +1,7 @@
 //! The address that the agent advertises. It follows the host's name and IP address, unless a flag
 //! fixes it.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use manifests::kinds::{Agent, AgentStatus};
 use network::edge::agent_condition::write_condition;
 use network::edge::problem::ProblemText;
 use runtime::edge::kernel::host;
+use rustix::io::Errno;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -176,6 +178,9 @@ impl AddressTracker {
         loop {
             sleep(CHECK_INTERVAL).await;
             let Some(old) = self.current() else { continue };
+            if old.ip().is_some_and(|ip| has_address(ip).is_none()) {
+                continue;
+            }
             let is_private = !self.may_have_peers(old.resolved);
             let is_usable = old.ip().map_or(is_private, |ip| {
                 is_local(ip) && (is_private || !ip.is_loopback())
@@ -210,7 +215,7 @@ impl AddressTracker {
         if new.ip().is_none() {
             new.resolved = self.find_ip(&new.address, previous).await;
         }
-        new.is_missing = new.ip().is_some_and(|ip| !is_local(ip));
+        new.is_missing = new.ip().and_then(has_address) == Some(false);
         self.current.send_replace(Some(new.clone()));
         new
     }
@@ -267,9 +272,32 @@ pub(crate) fn route_source(peer: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback())
 }
 
-/// Whether an interface has this address. With `ip_nonlocal_bind`, binding alone always succeeds.
+/// Whether an interface is known to have this address.
 fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok_and(|socket| socket.connect((ip, 1)).is_ok())
+    has_address(ip) == Some(true)
+}
+
+/// Whether an interface has this address, or `None` if the agent cannot find out now. With
+/// `ip_nonlocal_bind`, binding alone always succeeds.
+fn has_address(ip: IpAddr) -> Option<bool> {
+    match UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 1))) {
+        Ok(()) => Some(true),
+        Err(error) if is_shortage(&error) => None,
+        Err(_absent) => Some(false),
+    }
+}
+
+/// Whether the agent lacks descriptors, memory or ports.
+fn is_shortage(error: &io::Error) -> bool {
+    let shortages = [
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOMEM,
+        Errno::NOBUFS,
+        Errno::ADDRINUSE,
+        Errno::AGAIN,
+    ];
+    Errno::from_io_error(error).is_some_and(|errno| shortages.contains(&errno))
 }
 
 /// Finds the gateway of the preferred default route in `/proc/net/route`.
@@ -288,6 +316,13 @@ fn default_gateway(routes: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lack_of_descriptors_says_nothing_about_an_address() {
+        assert!(is_shortage(&Errno::MFILE.into()));
+        assert!(!is_shortage(&Errno::ADDRNOTAVAIL.into()));
+        assert_eq!(has_address(Ipv4Addr::LOCALHOST.into()), Some(true));
+    }
 
     #[test]
     fn the_default_gateway_is_parsed() {

@@ -10,6 +10,7 @@ use super::{ABANDON_GRACE_MS, Effect, TaskManager, TaskManagerSettings};
 use crate::task::observed::ObservedTask;
 use crate::task::run::{RunEvent, RunState};
 use crate::task::run_entry::RunEntry;
+use crate::task::status::RunNote;
 
 impl TaskManager {
     pub(super) fn on_synced(
@@ -180,7 +181,25 @@ impl TaskManager {
         let spec = RunSpec::empty(&observed.task);
         let stop = observed.stop.unwrap_or_default();
         self.insert_run(observed, RunState::Aborting { stop }, spec.clone());
+        if cause == ExitCause::Forgotten {
+            self.explain_forgotten(&observed.id);
+        }
         effects.push(Effect::Abort(observed.id.clone(), spec, cause));
+    }
+
+    fn explain_forgotten(&mut self, id: &RunId) {
+        let agent = &self.settings.agent;
+        let cause = self.empty_records.remove(id).map(|file| {
+            format!(
+                ": {} was empty or missing when it started again; check that host's disk",
+                file.display()
+            )
+        });
+        let cause = cause.unwrap_or_default();
+        let message = format!("the agent {agent} has no record of this run{cause}");
+        if let Some(entry) = self.runs.get_mut(id) {
+            entry.notes.apply(RunNote::Failure(message));
+        }
     }
 
     fn insert_run(&mut self, observed: &ObservedTask, run: RunState, spec: RunSpec) {

@@ -103,6 +103,18 @@ fn beyond_a_thousand_runs_of_deleted_tasks_the_largest_namespace_loses_its_oldes
 }
 
 #[test]
+fn a_run_whose_record_was_empty_names_the_agent_and_the_file() {
+    let mut fixture = ManagerFixture::new();
+    let file = (RunId::new("u", 0).unwrap(), "/d/tasks/u.0/record".into());
+    fixture.manager.note_empty_records([file].into());
+    assert_eq!(fixture.observe(0, 10, "Running"), "settle 0 Forgotten");
+    fixture.run(0, RunEvent::Ended(end(ExitCause::Forgotten)));
+    let reports = format!("{:?}", fixture.manager.take_reports(fixture.now_ms));
+    let expected = "the agent a1 has no record of this run: /d/tasks/u.0/record was empty";
+    assert!(reports.contains(expected), "{reports}");
+}
+
+#[test]
 fn a_pod_that_a_restore_brought_back_is_forgotten_again() {
     let mut fixture = ManagerFixture::new();
     let restored = observed_task(0, 10, "Running", &json!({"spec": {"pod": {"uid": "p"}}}));

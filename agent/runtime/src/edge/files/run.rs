@@ -117,6 +117,11 @@ impl RunDir {
         &self.0
     }
 
+    /// Returns the file that usually has all records.
+    pub(crate) fn record_path(&self) -> PathBuf {
+        self.0.join(record_file::FILE_NAME)
+    }
+
     /// Returns the directory of the containers' writable layers.
     pub fn writable_layers(&self) -> PathBuf {
         self.0.join("changes")

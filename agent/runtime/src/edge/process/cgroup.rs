@@ -73,6 +73,28 @@ impl Cgroups {
         cgroups
     }
 
+    /// Checks that the hierarchies are still usable. After an unmount, a cgroup and its limits would be
+    /// a plain directory with plain files.
+    ///
+    /// # Errors
+    /// A hierarchy is no longer mounted, or has become read-only.
+    pub fn verify(&self) -> io::Result<()> {
+        for (controller, _, parent) in &self.parents {
+            let fault = if !mount_table::is_on_cgroup_fs(parent) {
+                "no longer mounted"
+            } else if !controller.is_for_containers() && mount_table::is_read_only(parent) {
+                "read-only"
+            } else {
+                continue;
+            };
+            return Err(io::Error::other(format!(
+                "the cgroup file system of {} is {fault}",
+                parent.display()
+            )));
+        }
+        Ok(())
+    }
+
     /// Creates the parent cgroups again if one is missing.
     fn ensure_parents(&self) {
         // Without the lock, another thread could use a parent before it has its controllers.
@@ -306,8 +328,9 @@ pub(super) struct CgroupMembers(File);
 
 impl CgroupMembers {
     pub(super) fn open(cgroup: &Path) -> io::Result<Self> {
-        match File::options().write(true).open(cgroup.join("tasks")) {
-            Err(e) if e.kind() == ErrorKind::NotFound => File::create(cgroup.join("cgroup.procs")),
+        let open = |name: &str| File::options().write(true).open(cgroup.join(name));
+        match open("tasks") {
+            Err(e) if e.kind() == ErrorKind::NotFound => open("cgroup.procs"),
             threads => threads,
         }
         .map(Self)
@@ -478,6 +501,19 @@ mod tests {
         assert_eq!(read(&directories[2].join("pids.max")), "64");
         assert_eq!(cgroups.orphans(|name| name == "u.0"), Vec::<PathBuf>::new());
         assert_eq!(cgroups.orphans(|_| false), directories);
+    }
+
+    #[test]
+    fn a_plain_directory_is_no_cgroup() {
+        let root = tempfile::tempdir().unwrap();
+        let mount = CgroupMount {
+            controller: CgroupController::Memory,
+            hierarchy: CgroupVersion::V1,
+            path: root.path().to_owned(),
+        };
+        let error = Cgroups::open(&[mount], "a1").verify().unwrap_err();
+        assert!(error.to_string().ends_with("no longer mounted"), "{error}");
+        assert_eq!(join(root.path()).unwrap_err().kind(), ErrorKind::NotFound);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Recovery after an agent restart: reads the records of all runs and removes leftovers.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use tracing::{info, warn};
@@ -26,17 +27,34 @@ pub struct RecoveredRun {
     pub disk_state: RunDiskState,
 }
 
+/// What the agent has found on disk.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    /// The runs that have records.
+    pub runs: Vec<RecoveredRun>,
+    /// The file of each run whose directory had none. Only the servers know if such a run has started.
+    pub empty_records: BTreeMap<RunId, PathBuf>,
+}
+
 /// Recovers every run on disk. For each run whose supervisor is dead, determines how the run
 /// exited. Call this before starting any run.
-pub fn recover_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RecoveredRun>> {
+pub fn recover_runs(data_dir: &AgentDataDir) -> io::Result<Recovery> {
     let downtime = downtime::detect(data_dir.root())?;
     info!(?downtime, "recovering runs from disk");
-    let mut found = Vec::new();
+    let mut found = Recovery::default();
     for entry in fs::read_dir(data_dir.root().join("tasks"))? {
         let entry = entry?;
         let name = entry.file_name();
-        if let Some(id) = name.to_str().and_then(|name| name.parse().ok()) {
-            found.extend(recover_run(id, &RunDir::new(entry.path()), downtime)?);
+        let Some(id) = name.to_str().and_then(|name| name.parse::<RunId>().ok()) else {
+            continue;
+        };
+        let dir = RunDir::new(entry.path());
+        if let Some(run) = recover_run(id.clone(), &dir, downtime)? {
+            found.runs.push(run);
+        } else {
+            let file = dir.record_path();
+            warn!(run = %id, "removed the run, because {} was empty or missing", file.display());
+            found.empty_records.insert(id, file);
         }
     }
     downtime::record_start(data_dir.root())?;
@@ -98,7 +116,7 @@ pub fn release_stopped_runs(data_dir: &AgentDataDir) -> io::Result<()> {
 }
 
 /// Recovers one run. Returns `None` if the agent died before checkpointing the run, which means
-/// that no process was started.
+/// that no process was started, or if the disk has lost its records.
 fn recover_run(
     id: RunId,
     dir: &RunDir,

@@ -52,7 +52,9 @@ pub(super) struct PendingEntry {
 impl AccessLog {
     pub(super) fn spawn(path: PathBuf) -> Self {
         let (queue, lines) = sync_channel(QUEUE_MAX);
-        std::thread::spawn(move || write_lines(&path, &lines));
+        if let Err(error) = std::thread::Builder::new().spawn(move || write_lines(&path, &lines)) {
+            warn!(%error, "cannot start the thread that writes the access log");
+        }
         Self(queue)
     }
 

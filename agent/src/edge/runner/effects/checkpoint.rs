@@ -1,5 +1,6 @@
 //! The first step of a start: the submitter's account, the sandbox, the cgroups and the checkpoint.
 
+use std::path::Path;
 use std::time::Duration;
 
 use client::Backoff;
@@ -7,7 +8,7 @@ use runtime::edge::kernel::{clock, host};
 use runtime::edge::process::{Login, prepare, use_login};
 use runtime::{ExitCause, RunExit, RunId, RunSpec};
 
-use super::{BlockingJobKind, EffectRunner, start_failure};
+use super::{BlockingJobKind, EffectRunner, standard_devices, start_failure};
 use crate::edge::start_wait::{WAIT_MAX, wait_for};
 use crate::task::Event;
 
@@ -73,6 +74,8 @@ impl EffectRunner {
             let cgroups = this.cgroups.clone();
             let job = this.run_blocking(BlockingJobKind::Launch, move |data_dir| {
                 data_dir.verify()?;
+                cgroups.verify()?;
+                standard_devices::verify(Path::new("/dev"))?;
                 if let Some(login) = lookup {
                     use_login(data_dir, login, &mut spec)?;
                 }

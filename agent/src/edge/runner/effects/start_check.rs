@@ -4,7 +4,6 @@
 //!
 //! The run belongs to no user and needs nothing that a task can choose, so no task can make it fail.
 
-use std::os::unix::fs::FileTypeExt;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -196,15 +195,11 @@ impl EffectRunner {
     }
 }
 
-/// Creates the test's directory. It first reads the files that every start needs, because the errors of
-/// a start do not name them.
+/// Creates the test's directory. It first reads a file that every start needs, because the errors of
+/// a start do not name it.
 fn open_test_dir(real: &AgentDataDir) -> Result<AgentDataDir, String> {
     let failed = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
     fs::read("/proc/self/stat").map_err(failed("read /proc/self/stat"))?;
-    let null = fs::metadata("/dev/null").map_err(failed("find /dev/null"))?;
-    if !null.file_type().is_char_device() {
-        return Err("/dev/null is not a device".to_owned());
-    }
     real.verify().map_err(|error| error.to_string())?;
 
     let path = real.root().join(NAME);

@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::{FsWord, StatVfsMountFlags, statfs, statvfs};
 
 use crate::host_problem::HostProblem;
 use crate::{CgroupController, CgroupVersion};
+
+/// `CGROUP_SUPER_MAGIC` and `CGROUP2_SUPER_MAGIC`.
+const CGROUP_MAGICS: [FsWord; 2] = [0x0027_e0eb, 0x6367_7270];
 
 /// The mount point of a cgroup controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +69,20 @@ pub(super) fn parse_mounts(text: &str) -> Vec<CgroupMount> {
 pub fn mounts() -> Vec<CgroupMount> {
     // Mount paths are not necessarily valid UTF-8.
     let table = fs::read("/proc/self/mounts").unwrap_or_default();
-    parse_mounts(&String::from_utf8_lossy(&table))
+    let mut found = parse_mounts(&String::from_utf8_lossy(&table));
+    // The table also has mounts that a later one covers.
+    found.retain(|mount| is_on_cgroup_fs(&mount.path));
+    found
+}
+
+/// Whether a directory is a cgroup, or would be one if it were created.
+pub(super) fn is_on_cgroup_fs(dir: &Path) -> bool {
+    let nearest = dir.ancestors().find_map(|dir| statfs(dir).ok());
+    nearest.is_some_and(|found| CGROUP_MAGICS.contains(&found.f_type))
+}
+
+pub(super) fn is_read_only(dir: &Path) -> bool {
+    statvfs(dir).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// Returns what keeps even an agent that runs as root from limiting its tasks. Changes nothing.
@@ -86,17 +102,14 @@ pub fn problems() -> Vec<HostProblem> {
                 ),
             });
         };
-        let flags = statvfs(&mount.path).ok()?.f_flag;
         let path = mount.path.display();
-        flags
-            .contains(StatVfsMountFlags::RDONLY)
-            .then(|| HostProblem {
-                reason: "CgroupReadOnly",
-                message: format!("{path} is read-only, so tasks have no {name} limit"),
-                remedy: format!(
-                    "run `mount -o remount,rw {path}`, or make the agent's container privileged"
-                ),
-            })
+        is_read_only(&mount.path).then(|| HostProblem {
+            reason: "CgroupReadOnly",
+            message: format!("{path} is read-only, so tasks have no {name} limit"),
+            remedy: format!(
+                "run `mount -o remount,rw {path}`, or make the agent's container privileged"
+            ),
+        })
     };
     let all = CgroupController::ALL.into_iter();
     all.filter(|one| !one.is_for_containers())

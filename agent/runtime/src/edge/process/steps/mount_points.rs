@@ -18,6 +18,7 @@ use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, mount, move_mount
 use super::user_namespace::UserNamespace;
 use crate::edge::kernel;
 use crate::edge::kernel::raw::{self, MountChange};
+use crate::isolate::NETWORK_FILES;
 use crate::rootfs::BindMount;
 
 /// `MOUNT_ATTR_*`.
@@ -73,6 +74,11 @@ impl ContainerRoot {
             .filter_map(|(path, top)| Some((top, at.strip_prefix(path).ok()?)));
         let innermost = inner.min_by_key(|(_, inner)| inner.components().count());
         let Some((Some(own), inner)) = innermost else {
+            // The agent has chosen these paths, and the user cannot change them.
+            if NETWORK_FILES.iter().any(|file| at == Path::new(file)) {
+                let message = "the host lacks this file; create it there, even if it stays empty";
+                return Err(io::Error::new(ErrorKind::NotFound, message));
+            }
             return Err(io::Error::new(
                 ErrorKind::NotFound,
                 "the mount path does not exist on this host and will not be created there; choose \
