@@ -12,9 +12,17 @@ use objects::status::StatusError;
 /// A message may have a path, so each of a million indexes could have its own.
 const CAUSES_MAX: usize = 8;
 
-/// The last successful run of each index. It has ranges, and nothing for a single index.
+/// Which run of each index an archive has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunChoice {
+    LastSuccess,
+    /// The last one that has started, unless that has succeeded.
+    LastIfFailed,
+}
+
+/// The chosen run of each index. It has ranges, and nothing for a single index.
 #[derive(Debug, Default)]
-pub(crate) struct LastSuccesses {
+pub(crate) struct ChosenRuns {
     pub(crate) by_agent: BTreeMap<String, Vec<PilotRuns>>,
     /// The users of [`RunSource::private_to`].
     pub(crate) private_to: BTreeSet<String>,
@@ -23,15 +31,16 @@ pub(crate) struct LastSuccesses {
     pub(crate) unread: UnreadCauses,
 }
 
-impl LastSuccesses {
-    /// Reads the newest rows first, and only those chunks that may have an index without a later success.
+impl ChosenRuns {
+    /// Reads the newest rows first, and only those chunks that may have an index without a later match.
     pub(crate) fn find(
         head: &RunHistory,
         mut wanted: IndexSet,
+        choice: RunChoice,
         read_chunk: impl Fn(&str) -> Option<RunHistory>,
     ) -> Self {
         let mut found = Self::default();
-        wanted = wanted.without(&found.add(&head.spec.runs, &wanted));
+        wanted = wanted.without(&found.add(&head.spec.runs, &wanted, choice));
         for (number, span) in head.spec.chunks.iter().enumerate().rev() {
             let possible = IndexSet::parse(Some(span), i32::MAX).intersection(&wanted);
             if possible.is_empty() {
@@ -39,7 +48,9 @@ impl LastSuccesses {
             }
             let name = head.chunk_name(number);
             match read_chunk(&name) {
-                Some(chunk) => wanted = wanted.without(&found.add(&chunk.spec.runs, &possible)),
+                Some(chunk) => {
+                    wanted = wanted.without(&found.add(&chunk.spec.runs, &possible, choice))
+                }
                 None => {
                     let message = format!("the rows of runhistory/{name} have been deleted");
                     found.unread.add(&possible.to_string(), message);
@@ -50,21 +61,29 @@ impl LastSuccesses {
         found
     }
 
-    /// Adds the table's last success of each wanted index, and returns those indexes.
-    fn add(&mut self, table: &RunTable, wanted: &IndexSet) -> IndexSet {
+    /// Adds the table's chosen run of each wanted index. Returns the indexes whose older rows do not matter.
+    fn add(&mut self, table: &RunTable, wanted: &IndexSet, choice: RunChoice) -> IndexSet {
         let mut last = BTreeMap::new();
         for row in table.iter() {
+            let has_succeeded = row.result.state == TaskState::Finished;
+            let (counts, is_chosen) = match choice {
+                RunChoice::LastSuccess => (has_succeeded, true),
+                RunChoice::LastIfFailed => (row.duration_ms.is_some(), !has_succeeded),
+            };
             if let Some(index) = row.index
                 && let Some(source) = row.source
-                && row.result.state == TaskState::Finished
+                && counts
                 && wanted.contains(index)
             {
-                last.insert(index, (source, row.run));
+                last.insert(index, is_chosen.then_some((source, row.run)));
             }
         }
 
         let mut groups = BTreeMap::new();
-        for (index, (source, run)) in &last {
+        for (index, chosen) in &last {
+            let Some((source, run)) = chosen else {
+                continue;
+            };
             let group = groups.entry((&source.uid, source.attempt, *run));
             group.or_insert((*source, Vec::new())).1.push(*index);
         }
@@ -188,12 +207,12 @@ mod tests {
     }
 
     /// Returns what is found, and the chunks that were read.
-    fn find(indexes: Option<&str>) -> (LastSuccesses, Vec<String>) {
+    fn find(indexes: Option<&str>, choice: RunChoice) -> (ChosenRuns, Vec<String>) {
         let head = [[1, 1, 1, 0], [2, 1, 1, 1], [1, 2, 1, 0], [5, 0, 0, 0]];
         let head = history(&head, &["1-4", "8-9"]);
         let oldest = [[1, 0, 0, 0], [2, 0, 0, 0], [3, 0, 0, 1], [4, 0, 0, 0]];
         let read = RefCell::new(Vec::new());
-        let found = LastSuccesses::find(&head, wanted_indexes(indexes).unwrap(), |name| {
+        let found = ChosenRuns::find(&head, wanted_indexes(indexes).unwrap(), choice, |name| {
             read.borrow_mut().push(name.to_owned());
             (name == "h.0").then(|| history(&oldest, &[]))
         });
@@ -202,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_last_success_of_each_index_counts() {
-        let (found, _) = find(None);
+        let (found, _) = find(None, RunChoice::LastSuccess);
         let runs = found.by_agent.values().flatten();
         let runs = runs.map(|runs| format!("{} {} {}", runs.uid, runs.run, runs.indexes));
         assert_eq!(Vec::from_iter(runs), ["p 0 5,2,4", "q 2 1"]);
@@ -211,9 +230,17 @@ mod tests {
     }
 
     #[test]
+    fn a_failure_counts_if_it_is_the_last_run_of_its_index() {
+        let (found, _) = find(None, RunChoice::LastIfFailed);
+        let runs = found.by_agent.values().flatten();
+        let runs = runs.map(|runs| format!("{} {} {}", runs.uid, runs.run, runs.indexes));
+        assert_eq!(Vec::from_iter(runs), ["p 0 3", "q 1 2"]);
+    }
+
+    #[test]
     fn a_small_request_reads_only_the_chunks_that_it_needs() {
-        assert!(find(Some("1,5")).1.is_empty());
-        let (found, read) = find(Some("4"));
+        assert!(find(Some("1,5"), RunChoice::LastSuccess).1.is_empty());
+        let (found, read) = find(Some("4"), RunChoice::LastSuccess);
         assert_eq!(read, ["h.0"]);
         assert!(found.unread.is_empty());
     }

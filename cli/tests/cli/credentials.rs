@@ -15,6 +15,18 @@ const OBJECTS: &str = "
 ---
 {apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: eve, namespace: shop},
   roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: edit}, subjects: [{kind: User, name: eve}]}
+---
+{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: ann, namespace: shop},
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: edit}, subjects: [{kind: User, name: ann}]}
+---
+{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: app, namespace: shop},
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: view}, subjects: [{kind: ServiceAccount, name: default}]}
+---
+{apiVersion: rbac.authorization.k8s.io/v1, kind: Role, metadata: {name: read, namespace: shop},
+  rules: [{apiGroups: [''], resources: [secrets], verbs: [get]}]}
+---
+{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: ops, namespace: shop},
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: read}, subjects: [{kind: Group, name: ops}]}
 ";
 
 pub(super) fn check(dir: &Path) {
@@ -83,15 +95,31 @@ fn check_browser_gets_no_link(dir: &Path) {
 fn check_backup_gives_no_access_back(dir: &Path) {
     fs::write(dir.join("key"), format!("1 {}=", "A".repeat(43))).unwrap();
     succeed(dir, "backup create -n shop --key-file key shop.backup");
-    succeed(dir, "delete -n shop secret/login rolebinding/eve");
+    succeed(dir, "delete -n shop secret/login rolebinding/eve role/read");
 
     let restore = "backup restore shop.backup --key-file key";
-    let refused = run(dir, restore);
-    assert_eq!(refused.code, Some(1), "{}", refused.out);
-    let (_, labels) = refused.err.split_once("--exclude ").unwrap();
+    let access = |namespace: &str| {
+        let list = format!("get -n {namespace} secrets,rolebindings -o name");
+        let list = succeed(dir, &list);
+        Vec::from_iter(list.lines().filter_map(|line| line.rsplit('/').next())).join(" ")
+    };
+    succeed(dir, &format!("{restore} --into copy"));
+    assert_eq!(access("copy"), "ann app");
+    succeed(dir, &format!("{restore} --into copy --restore-access"));
+    assert_eq!(access("copy"), "login ann app eve ops");
+
+    let partial = run(dir, restore);
+    assert_eq!(partial.code, Some(1), "{}", partial.out);
+    let labels = "rolebindings/eve,roles/read,secrets/login";
+    assert!(partial.err.contains(labels), "{}", partial.err);
     succeed(dir, &format!("{restore} --exclude {labels}"));
-    let list = "get -n shop secrets,rolebindings -o name";
-    assert_eq!(succeed(dir, list), "");
+    assert_eq!(access("shop"), "ann app ops");
+
+    succeed(dir, "delete namespace shop");
+    let partial = run(dir, restore);
+    assert_eq!(partial.code, Some(1), "{}", partial.out);
+    assert!(partial.err.contains("(User eve)"), "{}", partial.err);
+    assert_eq!(access("shop"), "app");
     succeed(dir, &format!("{restore} --restore-access"));
-    assert_eq!(succeed(dir, list).lines().count(), 2);
+    assert_eq!(access("shop"), "login ann app eve ops");
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use harness::command::CommandOutput;
 use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use kube::api::PostParams;
+use manifests::wire::ArchivedImage;
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -54,6 +56,7 @@ fn a_backup_overwrites_and_is_whole_or_fails() {
         Box::pin(go_back(&cluster)).await?;
         Box::pin(save_batch_work(&cluster)).await?;
         Box::pin(report_unreadable_kind(&cluster)).await?;
+        Box::pin(report_unreadable_image(&cluster)).await?;
 
         // No Pod of the second replica is created while the first waits.
         let agent = tenant(&cluster, "get pod db-0 -o jsonpath={.spec.nodeName}").await?;
@@ -87,12 +90,23 @@ fn as_root_a_rehearsal_has_no_pod_on_its_hosts_network() {
     });
 }
 
-/// The items of unfinished work come back under their sender's name, and ended work is saved as files.
+/// The items of unfinished work come back under their sender's name, and ended runs are saved as files.
 async fn save_batch_work(cluster: &TestCluster) -> TestResult<()> {
     fs::write(cluster.root().join("items"), "600\n")?;
     tenant(cluster, "run done -- touch of-task").await?;
     tenant(cluster, "run sweep --array=1-2 -- touch of-index").await?;
     tenant(cluster, "run waits -d --each items -- sleep {}").await?;
+    let script =
+        "touch of-running; case $JOB_COMPLETION_INDEX in 2) exit 1;; 3) exec sleep 600;; esac";
+    let words = "run mixed -d --array=1-3 -n shop --as ann -- sh -c".split(' ');
+    let words = Vec::from_iter(words.chain([script]));
+    Box::pin(cluster.stoa(&words)).await?.ok()?;
+    wait::until("two indexes have ended", TIMEOUT, async || {
+        let ended = "get job mixed -o jsonpath={.status.completedIndexes},{.status.failedIndexes}";
+        let ended = tenant(cluster, ended).await?;
+        error::ensure(ended == "1,2", || ended.clone())
+    })
+    .await?;
     tenant(cluster, &format!("{CREATE} batch")).await?;
     let verify = "backup verify batch --key-file key";
     run(cluster, verify).await?.ok()?;
@@ -100,14 +114,21 @@ async fn save_batch_work(cluster: &TestCluster) -> TestResult<()> {
     for file in fs::read_dir(cluster.root().join("batch/results"))? {
         results += &String::from_utf8_lossy(&fs::read(file?.path())?);
     }
-    for part in ["./of-task", "2/of-index", r#"{"output":{"index":2"#] {
+    for part in [
+        "./of-task",
+        "2/of-index",
+        "1/of-running",
+        "2/of-running",
+        r#"{"output":{"index":2"#,
+    ] {
         assert!(results.contains(part), "{part}");
     }
 
     fails(cluster, "delete upload --all -n shop", "has not ended").await?;
-    tenant(cluster, "delete task/done job/sweep job/waits").await?;
+    tenant(cluster, "delete task/done job/sweep job/waits job/mixed").await?;
     tenant(cluster, "delete upload --all").await?;
-    run(cluster, &format!("{RESTORE} batch")).await?.ok()?;
+    let restore = format!("{RESTORE} batch --exclude jobs/mixed");
+    run(cluster, &restore).await?.ok()?;
     let restored = "get uploads,jobs -o jsonpath={..spec.user},{..managedBy}";
     assert_eq!(tenant(cluster, restored).await?, "ann,stoa.dev/array");
     tenant(cluster, "delete job/waits").await.map(drop)
@@ -137,6 +158,33 @@ async fn report_unreadable_kind(cluster: &TestCluster) -> TestResult<()> {
     tenant(cluster, &format!("{RESTORE} used --exclude queues")).await?;
     tenant(cluster, &format!("{CREATE} used --exclude queues")).await?;
     run(cluster, "delete -f queue.yaml").await?.ok().map(drop)
+}
+
+/// A restore misses an image that the tenant could not save only if the cluster lacks it too.
+async fn report_unreadable_image(cluster: &TestCluster) -> TestResult<()> {
+    let client = cluster.client("s1").await?;
+    let images = kube::core::Request::new(ArchivedImage::PATH);
+    let name = "docker.io/library/app:1";
+    let image = json!({"name": name, "archive": "0".repeat(32), "sizeBytes": 1, "loadedAt": "2026-01-01T00:00:00Z"});
+    let body = json!({"items": [image]}).to_string().into_bytes();
+    let load = images.create(&PostParams::default(), body);
+    client.request_text(load.unwrap()).await?;
+    let idle = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: idle}, spec: {replicas: 0, selector: {matchLabels: {a: c}}, \
+        template: {metadata: {labels: {a: c}}, spec: {containers: [{name: a, image: 'app:1'}]}}}}";
+    apply(cluster, idle).await?;
+    let create = format!("{CREATE} image -n shop --as ann");
+    fails(cluster, &create, "may not read imagearchives").await?;
+    let restore = format!("{RESTORE} image --as ann");
+    run(cluster, &restore).await?.ok()?;
+
+    // The servers know the name, but have no archive.
+    fails(
+        cluster,
+        &format!("{RESTORE} image"),
+        "not restored: images/",
+    )
+    .await?;
+    tenant(cluster, "delete deployment idle").await.map(drop)
 }
 
 async fn go_back(cluster: &TestCluster) -> TestResult<()> {

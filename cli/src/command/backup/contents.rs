@@ -68,28 +68,29 @@ pub(super) async fn read(
         }
     }
 
-    for (_, plural) in existing(cluster, forbidden).await?.resources {
+    let found = existing(cluster, &forbidden).await?;
+    for (_, plural) in found.unwrap_or(forbidden).resources {
         let cause = "the backup's user may not list them".to_owned();
         contents.export.omitted.insert(plural, cause);
     }
     Ok(contents)
 }
 
-/// Returns the part of what the user may not read that exists, or all of it if the servers do not say.
+/// Returns the part of what the user may not read that exists, or `None` if the servers do not say.
 pub(super) async fn existing(
     cluster: &ClusterConnection,
-    forbidden: BackupReview,
-) -> CliResult<BackupReview> {
-    if forbidden == BackupReview::default() {
-        return Ok(forbidden);
+    forbidden: &BackupReview,
+) -> CliResult<Option<BackupReview>> {
+    if *forbidden == BackupReview::default() {
+        return Ok(Some(BackupReview::default()));
     }
     let path = BackupReview::path(&path_segment(&cluster.namespace).to_string());
     match cluster
         .send(CliRequest::post(path, &json!(forbidden)))
         .await
     {
-        Ok(response) => decode(&response.value),
-        Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(forbidden),
+        Ok(response) => decode(&response.value).map(Some),
+        Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(None),
         Err(error) => Err(cluster.to_cli_error(error)),
     }
 }

@@ -12,6 +12,7 @@ use manifests::wire::{ArchivedImage, ArchivedImageList, BackupReview};
 use serde_json::{Value, json};
 
 use super::directory::{BackupDirectory, BackupIndex, image_part, unreadable};
+use super::exclusions::{IMAGES, split};
 use super::{contents, download};
 use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::command::top::format_size;
@@ -40,13 +41,17 @@ async fn list(cluster: &ClusterConnection) -> CliResult<Option<Vec<ArchivedImage
     }
 }
 
-/// Returns those of the names that are loaded, for a user who may not list them.
-async fn loaded_among(cluster: &ClusterConnection, images: Vec<String>) -> CliResult<Vec<String>> {
+/// Returns those of the names that are loaded, for a user who may not list them, if the servers say.
+async fn loaded_among(
+    cluster: &ClusterConnection,
+    names: &[String],
+) -> CliResult<Option<Vec<String>>> {
     let forbidden = BackupReview {
-        images,
+        images: names.to_vec(),
         ..BackupReview::default()
     };
-    Ok(contents::existing(cluster, forbidden).await?.images)
+    let found = contents::existing(cluster, &forbidden).await?;
+    Ok(found.map(|found| found.images))
 }
 
 /// Adds the loaded images among `names` to the index.
@@ -63,7 +68,9 @@ pub(super) async fn select(
         index.images = all;
         return Ok(());
     }
-    for name in loaded_among(cluster, Vec::from_iter(names)).await? {
+    let names = Vec::from_iter(names);
+    let loaded = loaded_among(cluster, &names).await?;
+    for name in loaded.unwrap_or(names) {
         let cause = "the backup's user may not read imagearchives".to_owned();
         index.missing.insert(image_part(&name), cause);
     }
@@ -106,19 +113,34 @@ pub(super) struct ImagePlan<'a> {
     pub(super) load: Vec<&'a ArchivedImage>,
     /// The names of those that this user may not load.
     pub(super) forbidden: Vec<String>,
+    /// The names of those that the backup lacks, but the cluster has.
+    pub(super) kept: Vec<String>,
 }
 
 pub(super) async fn plan<'a>(
     cluster: &ClusterConnection,
-    saved: &'a [ArchivedImage],
+    index: &'a BackupIndex,
 ) -> CliResult<ImagePlan<'a>> {
+    let saved = &index.images;
+    let unsaved = index.missing.keys().filter_map(|part| match split(part) {
+        (IMAGES, Some(name)) => Some(name.to_owned()),
+        _ => None,
+    });
+    let unsaved = Vec::from_iter(unsaved);
     let mut plan = ImagePlan::default();
     let Some(present) = list(cluster).await? else {
         plan.forbidden = Vec::from_iter(saved.iter().map(|image| image.name.clone()));
-        let loaded = loaded_among(cluster, plan.forbidden.clone()).await?;
+        let loaded = loaded_among(cluster, &plan.forbidden).await?;
+        let loaded = loaded.unwrap_or_default();
+        plan.kept = loaded_among(cluster, &unsaved).await?.unwrap_or_default();
         plan.forbidden.retain(|name| !loaded.contains(name));
         return Ok(plan);
     };
+    for image in &present {
+        if unsaved.contains(&image.name) && has_archive(cluster, image).await? {
+            plan.kept.push(image.name.clone());
+        }
+    }
     for image in saved {
         let name = &image.name;
         match present.iter().find(|other| other.name == *name) {

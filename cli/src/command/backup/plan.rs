@@ -13,7 +13,7 @@ use super::exclusions::{Exclusions, UPLOADS, split};
 use super::images::ImagePlan;
 use super::objects::{Replacement, RestoredObject};
 use super::overwrite::ClaimOverwrite;
-use super::{CLAIMS, images, uploads, warning_line};
+use super::{CLAIMS, describe_missing, images, uploads, warning_line};
 use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
 use crate::kinds::Kinds;
@@ -32,6 +32,8 @@ pub(super) struct RestoreInputs<'a> {
     pub(super) is_data_only: bool,
     /// What exists is taken back to the backup.
     pub(super) overwrites: bool,
+    /// It is restored under another name.
+    pub(super) is_rehearsal: bool,
 }
 
 #[derive(Default)]
@@ -42,6 +44,8 @@ pub(super) struct NamespaceRestorePlan<'a> {
     pub(super) claims: Vec<ClaimToFill>,
     pub(super) kept_claims: Vec<TargetName>,
     pub(super) overwrite: ClaimOverwrite,
+    /// Why each object that would give access is not written, by its label.
+    pub(super) withheld: BTreeMap<String, String>,
 }
 
 impl<'a> NamespaceRestorePlan<'a> {
@@ -65,7 +69,7 @@ impl<'a> NamespaceRestorePlan<'a> {
             }
             plan.objects.push(object);
         }
-        plan.images = images::plan(cluster, &index.images).await?;
+        plan.images = Box::pin(images::plan(cluster, index)).await?;
         plan.uploads = Box::pin(uploads::missing(cluster, index)).await?;
         let restored = BTreeSet::from_iter(index.objects.iter().map(ExportedObject::label));
         plan.overwrite = Box::pin(ClaimOverwrite::plan(cluster, overwritten, &restored)).await?;
@@ -163,6 +167,9 @@ impl<'a> NamespaceRestorePlan<'a> {
             // Work that lacks its Upload is refused by itself, and ended work is never restored.
             !inputs.is_data_only && ![UPLOADS, RESULTS].contains(&split(part).0)
         });
+        for name in &self.images.kept {
+            omitted.remove(&image_part(name));
+        }
         for name in self
             .images
             .forbidden
@@ -173,6 +180,12 @@ impl<'a> NamespaceRestorePlan<'a> {
             omitted.insert(image_part(name), cause);
         }
         omitted
+    }
+
+    pub(super) fn describe_withheld(&self) -> Option<String> {
+        let parts = describe_missing(&self.withheld);
+        (!self.withheld.is_empty())
+            .then(|| format!("left out, because this access may have been withdrawn: {parts}"))
     }
 
     /// Returns each step as a verb and its object.
@@ -251,6 +264,8 @@ impl<'a> NamespaceRestorePlan<'a> {
             warnings.clone_from(&inputs.index.warnings);
         }
         warnings.extend(inputs.index.incompleteness());
+        let withheld = self.describe_withheld();
+        warnings.extend(withheld.map(|text| format!("{text}; see --restore-access")));
         let kept = self
             .objects
             .iter()

@@ -7,6 +7,7 @@ use apiserver::backup::export::{ExportedObject, RESULTS};
 use apiserver::backup::{self, SnapshotKeySource};
 use serde_json::Value;
 
+use super::access::AccessTarget;
 use super::directory::{BackupDirectory, BackupIndex, claim_part, image_part};
 use super::exclusions::{ExcludeFlags, Exclusions};
 use super::objects::RestoredObject;
@@ -47,7 +48,7 @@ pub(super) struct Args {
     /// Write no object; only fill the existing claims that lack their data, or all with --overwrite
     #[arg(long)]
     data_only: bool,
-    /// Also bring back Mesos logins, and the Roles and RoleBindings that were deleted or changed
+    /// Also bring back access that may have been withdrawn since: RoleBindings, Roles and Mesos logins
     #[arg(long)]
     restore_access: bool,
     #[command(flatten)]
@@ -81,6 +82,7 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     exclude(&mut index, &exclusions)?;
 
     let present = tenant::present_namespace(&cluster).await?;
+    let original = index.namespace.clone();
     let mut pool = None;
     let mut warnings = Vec::new();
     if args.into.is_some() {
@@ -105,11 +107,12 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         exclusions: &exclusions,
         is_data_only: args.data_only,
         overwrites: args.overwrite,
+        is_rehearsal: args.into.is_some(),
     };
-    let plan = Box::pin(NamespaceRestorePlan::new(inputs)).await?;
-    // A rehearsal has only what its users could read at the time of the backup.
-    if !args.restore_access && args.into.is_none() {
-        access::check(&plan.objects, is_same_namespace(&index, present.as_ref()))?;
+    let mut plan = Box::pin(NamespaceRestorePlan::new(inputs)).await?;
+    if !args.restore_access {
+        let target = access_target(&index, &original, present.as_ref());
+        plan.withheld = Box::pin(access::withhold(&cluster, &mut plan.objects, target)).await?;
     }
     plan.verify_archives(inputs, args.dry_run)?;
     print_plan(&plan, &index, pool.as_ref())?;
@@ -128,12 +131,16 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         args.timeout.zero_as_unlimited(),
     ))
     .await?;
+    print_result(&args, &index, has_changed)
+}
+
+fn print_result(args: &Args, index: &BackupIndex, has_changed: bool) -> CliResult {
     let result = if has_changed { "restored" } else { "unchanged" };
     output::line(&format!("namespace {} {result}", index.namespace))?;
     if !index.results.is_empty() {
         let results = args.source.join(RESULTS);
         output::note(&format!(
-            "{} has the results of ended work, which does not run again",
+            "{} has the logs and files of ended runs, which no restore brings back",
             results.display()
         ));
     }
@@ -163,6 +170,7 @@ async fn execute(
         ..
     } = inputs;
     let omitted = plan.omissions(inputs);
+    let withheld = plan.describe_withheld();
     let mut failures = PartialFailure::default();
     let mut has_changed = plan.changes_anything();
     images::load(cluster, inputs.dir, index, &plan.images.load).await?;
@@ -222,6 +230,13 @@ async fn execute(
         let hint = "to do without them, pass --exclude KIND[/NAME]";
         failures.check::<()>(Err(CliError::new(problem).hint(hint)));
     }
+    if let Some(problem) = withheld.filter(|_| !inputs.is_rehearsal) {
+        let labels = Vec::from_iter(plan.withheld.into_keys()).join(",");
+        let hint = format!(
+            "if all of it is still wanted, add --restore-access; or pass --exclude {labels}"
+        );
+        failures.check::<()>(Err(CliError::new(problem).hint(hint)));
+    }
     failures.result().map_err(|_printed| {
         CliError::new("the restore is incomplete")
             .hint("remove the causes above, and repeat the command")
@@ -229,11 +244,24 @@ async fn execute(
     Ok(has_changed)
 }
 
-fn is_same_namespace(index: &BackupIndex, present: Option<&Value>) -> bool {
-    let both = tenant::saved_namespace(index).zip(present);
-    both.is_some_and(|(saved, present)| {
-        ObjectIdentity::of(saved).uid == ObjectIdentity::of(present).uid
-    })
+fn access_target<'a>(
+    index: &BackupIndex,
+    original: &'a str,
+    present: Option<&Value>,
+) -> AccessTarget<'a> {
+    if index.namespace != original {
+        return AccessTarget::Rehearsal { original };
+    }
+    // `--exclude` may have removed the Namespace.
+    let is_same = present.is_some_and(|present| {
+        let uid = ObjectIdentity::of(present).uid;
+        tenant::saved_namespace(index).is_none_or(|saved| ObjectIdentity::of(saved).uid == uid)
+    });
+    if is_same {
+        AccessTarget::SameNamespace
+    } else {
+        AccessTarget::NewNamespace
+    }
 }
 
 fn confirm() -> CliResult {

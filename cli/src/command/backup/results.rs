@@ -2,7 +2,8 @@
 //! again, because it would run again.
 //!
 //! The runs of CronJobs, of other controllers and of Mesos frameworks are not saved: their owners
-//! replace them all the time. Nor are those of unfinished work, which a restore starts from the beginning.
+//! replace them all the time. The ended runs of an unfinished Job or group are saved, since they may be
+//! the results of weeks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,8 @@ use apiserver::backup::export::{ExportedObject, RESULTS};
 use futures::{StreamExt, stream};
 use kube::ResourceExt;
 use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::{API_VERSION, Task};
+use manifests::kinds::{API_VERSION, GROUP, Task};
+use manifests::lifecycle::TaskState;
 use manifests::workload::JOB_NAME_LABEL;
 use serde_json::json;
 
@@ -43,6 +45,13 @@ struct ResultFile {
     partial_request: Option<String>,
 }
 
+/// The rows of one Job, or of the displaced tasks.
+struct WorkHistory {
+    work: String,
+    head: RunHistory,
+    chunks: Vec<RunHistory>,
+}
+
 /// Adds the results to the index, and the reason for each that is missing.
 pub(super) async fn save(
     cluster: &ClusterConnection,
@@ -56,11 +65,19 @@ pub(super) async fn save(
         is_wanted(ObjectIdentity::of(&work.object).name) && !exclusions.covers_object(work)
     });
     let labels = BTreeSet::from_iter(ended.iter().map(ExportedObject::label));
+    let unfinished = index.objects.iter().filter(|work| {
+        matches!(work.resource(), ("batch", "jobs") | (GROUP, "taskgroups"))
+            && is_wanted(ObjectIdentity::of(&work.object).name)
+    });
+    let mut with_unfinished = labels.clone();
+    with_unfinished.extend(unfinished.map(ExportedObject::label));
     let mut objects = Vec::from_iter(ended.into_iter().map(|work| work.object));
     let mut files = Vec::new();
 
     let add_task = |task: Task| {
-        if let Some(file) = task_file(cluster, &task, &labels) {
+        let has_ended = task.status.iter().any(|it| it.state.is_terminal());
+        let owners = if has_ended { &with_unfinished } else { &labels };
+        if let Some(file) = task_file(cluster, &task, owners) {
             // The status of a Job or a group lacks the results of its tasks.
             if !labels.contains(&format!("tasks/{}", task.name_any())) {
                 objects.push(json!(task));
@@ -70,10 +87,13 @@ pub(super) async fn save(
     };
     let listed = why::for_each(cluster.client(), &collection(cluster, "tasks"), add_task).await;
     listed.map_err(|error| cluster.to_cli_error(error))?;
-    for (work, history) in histories(cluster, &labels).await? {
-        if is_wanted(&work) {
-            files.extend(history_files(cluster, &work, &history));
-            objects.push(json!(history));
+    for history in histories(cluster, &with_unfinished).await? {
+        if is_wanted(&history.work) {
+            files.extend(array_files(cluster, &history));
+            for rows in history.chunks.iter().chain([&history.head]) {
+                files.extend(source_files(cluster, &history.work, rows));
+                objects.push(json!(rows));
+            }
         }
     }
     if objects.is_empty() {
@@ -145,7 +165,7 @@ async fn download(
 fn task_file(
     cluster: &ClusterConnection,
     task: &Task,
-    ended: &BTreeSet<String>,
+    labels: &BTreeSet<String>,
 ) -> Option<ResultFile> {
     // The history of its array has a pilot's results.
     if task.spec.pilot.is_some() {
@@ -163,7 +183,7 @@ fn task_file(
         ("taskgroups", task.spec.group.as_ref()),
     ];
     let work = owners.into_iter().find_map(|(plural, work)| {
-        work.filter(|work| ended.contains(&format!("{plural}/{work}")))
+        work.filter(|work| labels.contains(&format!("{plural}/{work}")))
     })?;
 
     let tasks = collection(cluster, "tasks");
@@ -175,11 +195,11 @@ fn task_file(
     })
 }
 
-/// Returns the heads and chunks of ended or displaced work, each with the name of that work.
+/// Returns the rows of displaced work, and of the Jobs with one of these labels.
 async fn histories(
     cluster: &ClusterConnection,
-    ended: &BTreeSet<String>,
-) -> CliResult<Vec<(String, RunHistory)>> {
+    labels: &BTreeSet<String>,
+) -> CliResult<Vec<WorkHistory>> {
     let mut all = BTreeMap::new();
     let add = |history: RunHistory| _ = all.insert(history.name_any(), history);
     match why::for_each(cluster.client(), &collection(cluster, "runhistories"), add).await {
@@ -192,29 +212,47 @@ async fn histories(
         |_: &String, it: &mut RunHistory| it.labels().contains_key(RunHistory::HEAD_LABEL);
     for (name, head) in Vec::from_iter(all.extract_if(.., is_head)) {
         let work = head.labels().get(JOB_NAME_LABEL).unwrap_or(&name).clone();
-        if !head.owner_references().is_empty() && !ended.contains(&format!("jobs/{work}")) {
+        if !head.owner_references().is_empty() && !labels.contains(&format!("jobs/{work}")) {
             continue;
         }
         let chunks = (0..head.spec.chunks.len()).filter_map(|n| all.remove(&head.chunk_name(n)));
-        found.extend(chunks.map(|chunk| (work.clone(), chunk)));
-        found.push((work, head));
+        let chunks = Vec::from_iter(chunks);
+        if !chunks.is_empty() || !head.spec.runs.is_empty() {
+            found.push(WorkHistory { work, head, chunks });
+        }
     }
     Ok(found)
 }
 
-fn history_files(cluster: &ClusterConnection, work: &str, history: &RunHistory) -> Vec<ResultFile> {
+/// Returns the archives of an array: that of each index's last success, and that of the indexes whose
+/// last run has not succeeded.
+fn array_files(cluster: &ClusterConnection, history: &WorkHistory) -> Vec<ResultFile> {
+    let WorkHistory { work, head, chunks } = history;
+    if head.spec.progress.is_none() {
+        return Vec::new();
+    }
+    let path = history::object_path(cluster, &head.name_any());
+    let archive = |extension: &str, query: &str| ResultFile {
+        work: work.clone(),
+        file: file_name(work, &head.uid().unwrap_or_default(), extension),
+        request: format!("{path}/archive?{query}"),
+        partial_request: Some(format!("{path}/archive?{query}&partial=true")),
+    };
+
+    let mut files = vec![archive("tar", "path=.")];
+    let tables = chunks.iter().chain([head]);
+    let mut results = tables.flat_map(|rows| &rows.spec.runs.results);
+    if results.any(|result| result.state != TaskState::Finished) {
+        files.push(archive("failed.tar", "path=.&failed=true"));
+    }
+    files
+}
+
+/// Returns the log of each pilot in a head or chunk, and the sandbox of each other task.
+fn source_files(cluster: &ClusterConnection, work: &str, history: &RunHistory) -> Vec<ResultFile> {
     let path = history::object_path(cluster, &history.name_any());
     let archive = format!("{path}/archive?path=.");
     let mut files = Vec::new();
-    if history.spec.progress.is_some() {
-        files.push(ResultFile {
-            work: work.to_owned(),
-            file: file_name(work, &history.uid().unwrap_or_default(), "tar"),
-            request: archive.clone(),
-            partial_request: Some(format!("{archive}&partial=true")),
-        });
-    }
-
     for source in &history.spec.runs.sources {
         let (route, extension) = if source.is_pilot {
             (format!("{path}/log?indexes={ALL_INDEXES}"), "log")

@@ -1,4 +1,5 @@
-//! `runhistories/HEAD/archive` without `uid`: one tar archive with the files of each index's last success.
+//! `runhistories/HEAD/archive` without `uid`: one tar archive with the files of each index's last success,
+//! or with `failed=true` of its last run if that has not succeeded.
 //!
 //! The agents' entries follow each other. All agents are asked before the response begins, so that a
 //! failure can have a status. An agent's connection closes if nobody reads it for 45 s, so it cannot
@@ -30,7 +31,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::io::StreamReader;
 
-use crate::array_files::{self, LastSuccesses, UnreadCauses};
+use crate::array_files::{self, ChosenRuns, RunChoice, UnreadCauses};
 use crate::edge::context::ApiContext;
 use crate::edge::handlers::resources::RequestInfo;
 use crate::edge::handlers::{agent_proxy, sandbox_files};
@@ -57,7 +58,7 @@ pub(super) async fn handle(
         return Err(StatusError::bad_request(format!("{key}: needs `uid`")));
     }
     let file = sandbox_files::requested_path(&info.params);
-    let found = last_successes(context, &info).await?;
+    let found = chosen_runs(context, &info).await?;
     let private_to = Vec::from_iter(found.private_to);
     let mut pods = Vec::from_iter(found.pods);
     if pods.is_empty() {
@@ -99,11 +100,13 @@ pub(super) async fn handle(
     Ok(response::confidential(response))
 }
 
-async fn last_successes(
-    context: &ApiContext,
-    info: &RequestInfo,
-) -> Result<LastSuccesses, StatusError> {
+async fn chosen_runs(context: &ApiContext, info: &RequestInfo) -> Result<ChosenRuns, StatusError> {
     let wanted = array_files::wanted_indexes(info.params.other("indexes"))?;
+    let choice = if info.params.flag("failed") {
+        RunChoice::LastIfFailed
+    } else {
+        RunChoice::LastSuccess
+    };
     let namespace = info.path.namespace.clone().unwrap_or_default();
     let name = info.path.name.clone().unwrap_or_default();
     let view = context.engine.view(ReadRevision::Latest).await?;
@@ -119,7 +122,7 @@ async fn last_successes(
                 "uid: required, because run history {name:?} is not the head of an array"
             )));
         }
-        Ok(LastSuccesses::find(&head, wanted, read))
+        Ok(ChosenRuns::find(&head, wanted, choice, read))
     });
     found.await.map_err(StatusError::internal)?
 }
