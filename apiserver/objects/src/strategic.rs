@@ -13,7 +13,8 @@ use std::cell::{Cell, RefCell};
 use manifests::schema::PATH_NAME_CHARS_MAX;
 use serde_json::{Map, Value};
 
-use crate::managed::lists::{ListMergeType, MergeRules};
+use crate::managed::lists::ListMergeType;
+pub use crate::managed::lists::MergeRules;
 use crate::status::StatusError;
 
 /// Directive that replaces, merges or deletes a whole map or list entry.

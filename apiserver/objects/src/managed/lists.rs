@@ -22,7 +22,7 @@ pub(crate) enum ListMergeType {
 
 /// The rules for one value in an object, and a cursor to those of the values within it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MergeRules {
+pub struct MergeRules {
     /// The field that holds the value. `None` for an object, and for an entry of a list or map.
     holder: Option<&'static ProtoField>,
     /// The type of the value, or of its entries.
@@ -31,7 +31,8 @@ pub(crate) struct MergeRules {
 
 impl MergeRules {
     /// Returns the rules for an object of a kind.
-    pub(crate) fn of_kind(api_version: &str, kind: &str) -> Self {
+    #[must_use]
+    pub fn of_kind(api_version: &str, kind: &str) -> Self {
         Self {
             holder: None,
             type_: tables::kind(api_version, kind),
@@ -47,7 +48,8 @@ impl MergeRules {
     }
 
     /// Moves to a field of this value, or of an entry of this list.
-    pub(crate) fn field(self, name: &str) -> Self {
+    #[must_use]
+    pub fn field(self, name: &str) -> Self {
         if self.is_map_field() {
             return self.entry();
         }
@@ -86,7 +88,8 @@ impl MergeRules {
 
     /// Returns the key by which a strategic merge patch merges this list. It is empty for a set of
     /// scalars, and `None` if a patch replaces the list.
-    pub(crate) fn merge_key(self) -> Option<&'static str> {
+    #[must_use]
+    pub fn merge_key(self) -> Option<&'static str> {
         let mut strategies = self.options().get("patch")?.split(',');
         let key = self.options().get("merge-key").unwrap_or_default();
         strategies.any(|one| one == "merge").then_some(key)

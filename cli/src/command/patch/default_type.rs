@@ -1,12 +1,13 @@
-//! Sends a patch without `--type`. As with kubectl, it is a strategic merge patch, which merges lists
-//! by key. Other kinds than Kubernetes' own take only a merge patch, which replaces lists. For those,
-//! a dry run shows whether anything would be lost.
+//! Sends a patch without `--type`. As with kubectl, it is a strategic merge patch, which merges most
+//! lists by key. Other kinds than Kubernetes' own take only a merge patch, which replaces all lists.
+//! A dry run shows whether a list that is replaced would lose anything.
 
 use client::ApiRequestError;
+use objects::strategic::MergeRules;
 use serde_json::Value;
 
 use super::PatchTypeArg;
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::cluster::{CliRequest, CliResponse, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
 use crate::output;
@@ -25,15 +26,11 @@ pub(super) async fn send(
     patch: &Value,
 ) -> CliResult<Value> {
     let write_path = with_query(path, query);
-    match try_patch(cluster, &write_path, PatchTypeArg::Strategic, patch).await {
-        Err(error) if error.code() == Some(415) => {}
-        result => return result.map_err(|error| cluster.to_cli_error(error)),
-    }
-    let merge = PatchTypeArg::Merge.media_type();
     if !patch.is_object() || !has_list(patch) {
-        return cluster
-            .write(CliRequest::patch(write_path, merge, patch))
-            .await;
+        let written = try_patch(cluster, &write_path, patch).await;
+        let (_, response) = written.map_err(|error| cluster.to_cli_error(error))?;
+        output::warn(&response.warnings);
+        return Ok(response.value);
     }
 
     let has_precondition = ObjectIdentity::of(patch).resource_version.is_some();
@@ -41,45 +38,64 @@ pub(super) async fn send(
     let mut attempts = 1..ATTEMPTS_MAX;
     loop {
         let live = cluster.fetch(CliRequest::get(path)).await?;
-        let patched = cluster
-            .fetch(CliRequest::patch(&dry_run_path, merge, patch))
-            .await?;
-        refuse_losses(&lossy_lists("", patch, &live, &patched))?;
+        let tried = try_patch(cluster, &dry_run_path, patch).await;
+        let (form, patched) = tried.map_err(|error| cluster.to_cli_error(error))?;
+        let rules = if form == PatchTypeArg::Strategic {
+            let text = |field: &str| live[field].as_str().unwrap_or_default();
+            MergeRules::of_kind(text("apiVersion"), text("kind"))
+        } else {
+            MergeRules::default()
+        };
+        let lists = lossy_lists("", rules, patch, &live, &patched.value);
+        refuse_losses(&lists, form)?;
 
         // An item that another client adds after the check must not be lost either.
         let mut guarded = patch.clone();
         if !has_precondition && (patch["metadata"].is_object() || patch.get("metadata").is_none()) {
             guarded["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
-        match try_patch(cluster, &write_path, PatchTypeArg::Merge, &guarded).await {
+        let request = CliRequest::patch(&write_path, form.media_type(), &guarded);
+        match cluster.send(request).await {
             Err(error) if error.is_conflict() && attempts.next().is_some() => {}
-            result => return result.map_err(|error| cluster.to_cli_error(error)),
+            Err(error) => return Err(cluster.to_cli_error(error)),
+            Ok(response) => {
+                output::warn(&response.warnings);
+                return Ok(response.value);
+            }
         }
     }
 }
 
+/// Sends a strategic merge patch, or a merge patch if the kind takes none.
 async fn try_patch(
     cluster: &ClusterConnection,
     path: &str,
-    form: PatchTypeArg,
     patch: &Value,
-) -> Result<Value, ApiRequestError> {
-    let response = cluster
-        .send(CliRequest::patch(path, form.media_type(), patch))
-        .await?;
-    output::warn(&response.warnings);
-    Ok(response.value)
+) -> Result<(PatchTypeArg, CliResponse), ApiRequestError> {
+    let send = async |form: PatchTypeArg| {
+        let request = CliRequest::patch(path, form.media_type(), patch);
+        Ok::<_, ApiRequestError>((form, cluster.send(request).await?))
+    };
+    match send(PatchTypeArg::Strategic).await {
+        Err(error) if error.code() == Some(415) => send(PatchTypeArg::Merge).await,
+        result => result,
+    }
 }
 
-fn refuse_losses(lists: &[String]) -> CliResult {
+fn refuse_losses(lists: &[String], form: PatchTypeArg) -> CliResult {
     if lists.is_empty() {
         return Ok(());
     }
     let lists = lists.join(", ");
     let text = format!("this patch would remove what it does not repeat from {lists}");
-    Err(CliError::usage(text).hint(
-        "this kind cannot merge lists: use --type json to change one item, or --type merge to replace the list",
-    ))
+    let replacing = if form == PatchTypeArg::Strategic {
+        "strategic"
+    } else {
+        "merge"
+    };
+    Err(CliError::usage(text).hint(format!(
+        "such a list cannot be merged: use --type json to change one item, or --type {replacing} to replace the list"
+    )))
 }
 
 fn has_list(patch: &Value) -> bool {
@@ -87,23 +103,47 @@ fn has_list(patch: &Value) -> bool {
     patch.is_array() || fields.any(|(_, value)| has_list(value))
 }
 
-/// Returns the paths of the patch's lists from which something is gone. An empty list asks for that.
-fn lossy_lists(path: &str, patch: &Value, live: &Value, patched: &Value) -> Vec<String> {
-    if patch.as_array().is_some_and(|items| !items.is_empty()) && !keeps(live, patched) {
-        return vec![path.to_owned()];
+/// Returns the paths of the patch's lists from which something is gone. An empty list asks for that, and
+/// so does the directive `$patch`.
+fn lossy_lists(
+    path: &str,
+    rules: MergeRules,
+    patch: &Value,
+    live: &Value,
+    patched: &Value,
+) -> Vec<String> {
+    let has_directive = |value: &Value| value.get("$patch").is_some();
+    match (patch, rules.merge_key()) {
+        (Value::Array(items), Some(key)) => {
+            let path = format!("{path}[]");
+            let within = |item: &Value| {
+                let old = item_with_key(live, key, item)?;
+                let new = item_with_key(patched, key, item)?;
+                Some(lossy_lists(&path, rules, item, old, new))
+            };
+            items.iter().filter_map(within).flatten().collect()
+        }
+        (Value::Array(items), None) => {
+            if items.is_empty() || items.iter().any(has_directive) || keeps(live, patched) {
+                return Vec::new();
+            }
+            vec![path.to_owned()]
+        }
+        (Value::Object(fields), _) if !has_directive(patch) => fields
+            .iter()
+            .filter(|(name, _)| !COMMAND_LINES.contains(&name.as_str()))
+            .flat_map(|(name, value)| {
+                let path = format!("{path}.{name}");
+                lossy_lists(&path, rules.field(name), value, &live[name], &patched[name])
+            })
+            .collect(),
+        _ => Vec::new(),
     }
-    let fields = patch.as_object().into_iter().flatten();
-    fields
-        .filter(|(name, _)| !COMMAND_LINES.contains(&name.as_str()))
-        .flat_map(|(name, value)| {
-            lossy_lists(
-                &format!("{path}.{name}"),
-                value,
-                &live[name],
-                &patched[name],
-            )
-        })
-        .collect()
+}
+
+fn item_with_key<'a>(list: &'a Value, key: &str, like: &Value) -> Option<&'a Value> {
+    let wanted = like.get(key)?;
+    list.as_array()?.iter().find(|item| item[key] == *wanted)
 }
 
 /// Whether `new` has every field and list item of `old`. Values may differ.
@@ -141,6 +181,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_list_without_a_merge_key_is_checked_inside_merged_ones() {
+        let from = |name: &str| json!([{"secretRef": {"name": name}}]);
+        let pod = |containers: Value| json!({"spec": {"containers": containers}});
+        let live = pod(json!([{"name": "a", "image": "i", "envFrom": from("old")}, {"name": "b"}]));
+        for (containers, expected) in [
+            (json!([{"name": "a", "image": null}]), None),
+            (json!([{"name": "b", "$patch": "delete"}]), None),
+            (json!([{"name": "b", "envFrom": from("new")}]), None),
+            (
+                json!([{"name": "a", "envFrom": from("new")}]),
+                Some(".spec.containers[].envFrom"),
+            ),
+        ] {
+            let patch = pod(containers);
+            let mut patched = live.clone();
+            objects::strategic::merge("v1", "Pod", &mut patched, &patch).unwrap();
+            let rules = MergeRules::of_kind("v1", "Pod");
+            let lists = lossy_lists("", rules, &patch, &live, &patched);
+            assert_eq!(lists, Vec::from_iter(expected), "{patch}");
+        }
+    }
+
+    #[test]
     fn a_list_may_grow_and_change_but_not_shrink() {
         let live = json!({
             "users": ["a"], "command": ["a", "b"], "windows": [{"from": 1}],
@@ -168,7 +231,7 @@ mod tests {
                 true,
             ),
         ] {
-            let lists = lossy_lists("", &patch, &live, &patch);
+            let lists = lossy_lists("", MergeRules::default(), &patch, &live, &patch);
             assert_eq!(!lists.is_empty(), is_lossy, "{patch}");
         }
     }
