@@ -93,11 +93,29 @@ impl PlanContext<'_> {
         let Some(dirs) = user.and_then(|user| user.private_dirs.as_ref()) else {
             return Ok(Vec::new());
         };
-        // Its submitter expects the results in the host's directory.
-        if self.pod.script().is_some() && dirs.replaces(working_dir) {
+        // The user of a Task or an array expects the results in the host's directory. The user of a
+        // Pod expects no file to outlive it.
+        let is_pod = self.pod_settings().is_some() && !self.pod.is_pilot;
+        let script = self.pod.script();
+        let is_in_volume = |path: &Path| {
+            let mut mounts = self.container.spec.volume_mounts.iter().flatten();
+            mounts.any(|mount| path.starts_with(&mount.mount_path))
+        };
+        let keeps_results = script.is_some() || !is_pod;
+        if keeps_results && dirs.replaces(working_dir) && !is_in_volume(working_dir) {
             return Err(format!(
-                "the job has its own {}, so its results there would be lost; submit it from a directory below that, or with --sandbox",
+                "the job has its own {}, so its results there would be lost; start it in a directory below that, or in its sandbox",
                 working_dir.display()
+            ));
+        }
+        let outputs = script
+            .iter()
+            .flat_map(|script| [&script.output, &script.error]);
+        let mut outputs = outputs.flatten();
+        let is_lost = |file: &Path| dirs.hides(file, working_dir) && !is_in_volume(file);
+        if let Some(file) = outputs.find(|file| is_lost(Path::new(file))) {
+            return Err(format!(
+                "the job has its own temporary directories, so its output in {file} would be lost; choose a file in the directory where it starts"
             ));
         }
 

@@ -65,6 +65,16 @@ impl PrivateDirs {
         mounts
     }
 
+    /// Whether a file at this path would be in a directory of the run's own.
+    pub(super) fn hides(&self, path: &Path, working_dir: &Path) -> bool {
+        let mut entries = self.replaced.iter().map(|(at, _)| at);
+        entries.any(|at| {
+            outermost_entry(at, path).is_some_and(|entry| {
+                !self.owned.contains(&entry) && !working_dir.starts_with(&entry)
+            })
+        })
+    }
+
     /// Whether the run has a directory of its own at exactly this path.
     pub(super) fn replaces(&self, path: &Path) -> bool {
         path == Path::new(SHARED_MEMORY) || self.replaced.iter().any(|(at, _)| at == path)
@@ -81,6 +91,25 @@ fn outermost_entry(dir: &Path, path: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_hidden_unless_it_is_beside_the_working_directory_or_the_users() {
+        let dirs = PrivateDirs {
+            replaced: vec![("/tmp".into(), "/run/TMP".into())],
+            owned: vec!["/tmp/own".into()],
+        };
+        for (file, is_hidden) in [
+            ("/tmp/job.out", true),
+            ("/tmp/logs/job.out", true),
+            ("/tmp/project/job.out", false),
+            ("/tmp/own/job.out", false),
+            ("/home/job.out", false),
+            ("job.out", false),
+        ] {
+            let found = dirs.hides(Path::new(file), Path::new("/tmp/project/a"));
+            assert_eq!(found, is_hidden, "{file}");
+        }
+    }
 
     #[test]
     fn only_the_outermost_directory_of_a_path_is_mounted() {
