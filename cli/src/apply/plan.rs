@@ -3,6 +3,7 @@
 use client::{ApiRequestError, FailureStatus};
 use futures::StreamExt;
 use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use manifests::kinds::GROUP;
 use objects::registry::builtin::admission;
 use objects::strategic::three_way;
 use serde_json::Value;
@@ -213,8 +214,8 @@ fn unfit(object: &PreparedObject, problem: &str) -> CliError {
     CliError::new(format!("{} {problem}", object.label())).at(&object.location)
 }
 
-/// Returns a webhook configuration or a definition that governs a later write. The server uses only
-/// stored ones.
+/// Returns an object that governs a later write. The server uses only stored webhook configurations
+/// and definitions.
 fn first_to_store<'a>(written: &[&'a PreparedObject]) -> Option<&'a PreparedObject> {
     written.iter().enumerate().find_map(|(n, object)| {
         let mut later = written[n + 1..].iter();
@@ -223,6 +224,9 @@ fn first_to_store<'a>(written: &[&'a PreparedObject]) -> Option<&'a PreparedObje
                 later.any(|other| other.kind.group != admission::GROUP)
             }
             (_, "customresourcedefinitions") => later.any(|other| object.defines(other)),
+            // The allocator learns of each kind separately. A task that it sees first could take the
+            // capacity, or have it offered, and the reservation would wait.
+            (GROUP, "reservations") => later.any(|other| other.is_queued()),
             _ => false,
         };
         governs.then_some(*object)
