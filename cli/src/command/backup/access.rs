@@ -133,7 +133,7 @@ impl<'a> AccessRules<'a> {
         Ok((!subjects.is_empty()).then(|| Vec::from_iter(names).join(", ")))
     }
 
-    /// Returns the subjects besides the namespace's own service accounts. Those are created anew, so
+    /// Returns the subjects besides the namespace's own service accounts. Those are created again, so
     /// that no earlier token works for them.
     fn outsiders<'b>(&self, binding: &'b RoleBinding) -> Vec<&'b Subject> {
         let namespace = self.namespace;
