@@ -28,7 +28,7 @@ from typing import Any, NamedTuple
 
 from local_cluster import Cluster, local_cluster
 
-PACKAGE = Path(__file__).resolve().parents[2] / "manifests/framework/python"
+PACKAGE = Path(__file__).resolve().parents[2] / "controllers/framework/python"
 SLOTS = 16
 ANN = ("--as", "ann", "-n", "lab")
 SMALL_FILE_BYTES = 4096

@@ -18,7 +18,7 @@ use libtest_mimic::Trial;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
-const PACKAGE: &str = "manifests/framework/python";
+const PACKAGE: &str = "controllers/framework/python";
 
 pub(crate) fn trials() -> [Trial; 8] {
     let own = Prerequisite::none();
@@ -28,7 +28,7 @@ pub(crate) fn trials() -> [Trial; 8] {
             host::run_test(async || locality(example("locality", &[])?).await);
         }),
         pypi.trial("schedulers::locality_in_python_survives_kills", |bin| {
-            let script = host::repository_root().join("manifests/framework/examples/locality.py");
+            let script = host::repository_root().join("controllers/framework/examples/locality.py");
             host::run_test(async || locality(vec![bin.join("python").into(), script.into()]).await);
         }),
         pypi.trial("schedulers::the_python_package_passes_its_tests", |bin| {

@@ -209,7 +209,7 @@ impl Tutorial {
     async fn follow(&self, has_images: bool, python: Option<Prerequisite>) -> TestResult<()> {
         let (root, mut shell) = (host::repository_root(), ReaderShell::new()?);
         if let Some(Prerequisite::Met(dir)) = python {
-            let package = root.join("manifests/framework/python");
+            let package = root.join("controllers/framework/python");
             let text = format!(
                 "export PATH={}:$PATH PYTHONPATH={}",
                 dir.display(),

@@ -15,7 +15,7 @@ const EXEMPT_CRATES: &[&str] = &[
     "e2e/harness",
     "e2e/simulation",
     "manifests",
-    "manifests/framework",
+    "controllers/framework",
     "manifests/health",
     "store",
 ];

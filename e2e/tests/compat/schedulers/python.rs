@@ -35,7 +35,7 @@ pub(super) async fn trainer_resumes(python: &Path) -> TestResult<()> {
     });
     let builtin = json!(objects::framework("stock", "mine"));
     apply(&cluster, &[pool, external, builtin, training]).await?;
-    let script = host::repository_root().join("manifests/framework/examples/gang_trainer.py");
+    let script = host::repository_root().join("controllers/framework/examples/gang_trainer.py");
     let server = cluster.leader().await?;
     let program = [python.into(), script.into()];
     let _trainer = start(&cluster, &server, &program, "trainer.log")?;
