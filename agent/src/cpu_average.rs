@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::wire::{AgentUsage, CpuAverage, ResourceUsageSample};
+use stoa_manifests::wire::{AgentUsage, CpuAverage, ResourceUsageSample};
 
 /// The time between two readings that are kept, and the shortest window once there are two.
 pub(crate) const READING_INTERVAL_US: i64 = 15_000_000;
@@ -71,7 +71,7 @@ impl CpuHistory {
 
 #[cfg(test)]
 mod tests {
-    use manifests::wire::TaskUsage;
+    use stoa_manifests::wire::TaskUsage;
 
     use super::*;
 

@@ -4,12 +4,12 @@
 use std::ops::Range;
 use std::path::Path;
 
-use csi::message::{ContainerAllocation, DevicePluginRegistration};
-use manifests::names;
-use manifests::resources::{Resources, canonical};
-use manifests::sizes::requests_of;
-use runtime::container_spec::{ContainerRole, RunContainer, RunContainers};
-use runtime::rootfs::{BindMount, DeviceFile, MountSource, RootfsMount};
+use stoa_csi::message::{ContainerAllocation, DevicePluginRegistration};
+use stoa_manifests::names;
+use stoa_manifests::resources::{Resources, canonical};
+use stoa_manifests::sizes::requests_of;
+use stoa_runtime::container_spec::{ContainerRole, RunContainer, RunContainers};
+use stoa_runtime::rootfs::{BindMount, DeviceFile, MountSource, RootfsMount};
 
 use crate::gpu::DeviceEdits;
 

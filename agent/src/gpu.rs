@@ -10,7 +10,7 @@ pub(crate) mod health;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use runtime::rootfs::{DeviceFile, DeviceHook, RootfsMount};
+use stoa_runtime::rootfs::{DeviceFile, DeviceHook, RootfsMount};
 
 use self::cdi::CdiSpec;
 

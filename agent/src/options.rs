@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::edge::join::server_host_port;
-use image::sources::RegistryOptions;
-use manifests::kinds::Reserved;
-use manifests::resources::Resources;
-use network::NetworkOptions;
-use runtime::LogRotation;
-use services::{DnsConfig, IngressConfig};
+use stoa_client::edge::join::server_host_port;
+use stoa_image::sources::RegistryOptions;
+use stoa_manifests::kinds::Reserved;
+use stoa_manifests::resources::Resources;
+use stoa_network::NetworkOptions;
+use stoa_runtime::LogRotation;
+use stoa_services::{DnsConfig, IngressConfig};
 
 /// The options of an agent.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! The usage of Pods in the kubelet's formats: `/metrics/cadvisor`, `/metrics/resource` and `/stats/summary`.
 
 use jiff::Timestamp;
-use manifests::wire::ResourceUsageSample;
+use stoa_manifests::wire::ResourceUsageSample;
 use serde_json::{Value, json};
 
 use crate::metrics_page::{MetricLabel, MetricsPage};

@@ -20,7 +20,7 @@ mod victim;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runtime::RunId;
+use stoa_runtime::RunId;
 
 pub(crate) use self::exhaustion::{CapacityUsage, UsageAndTotal};
 use self::leftover::LeftoverMemory;

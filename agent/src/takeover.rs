@@ -4,7 +4,7 @@
 //! After a reboot, a data directory looks exactly like a copy on another host. The difference is that
 //! the holder of a copied one still sends heartbeats (decision 065).
 
-use manifests::wire::HolderActivity;
+use stoa_manifests::wire::HolderActivity;
 
 /// The shortest silence that shows that the holder is gone: two and a half default heartbeat
 /// intervals. A copy may have been started with a shorter interval than the holder's.

@@ -18,12 +18,12 @@ pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 
-use image::login::PullSecret;
+use stoa_image::login::PullSecret;
 use k8s_openapi::api::core::v1::Container;
-use manifests::kinds::Volume;
-use manifests::references::TaskReferences;
-use runtime::container_spec::RunContainers;
-use runtime::isolate::{INDEX_PLACEHOLDER, INDEX_VARIABLES, SANDBOX, port_variables};
+use stoa_manifests::kinds::Volume;
+use stoa_manifests::references::TaskReferences;
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::isolate::{INDEX_PLACEHOLDER, INDEX_VARIABLES, SANDBOX, port_variables};
 
 pub(crate) use self::env::{environment, fill_addresses};
 pub(crate) use self::files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};

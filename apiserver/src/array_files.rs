@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::{RunSource, RunTable};
-use manifests::lifecycle::TaskState;
-use manifests::wire::{PilotRuns, UnreadIndexes};
-use manifests::workload::IndexSet;
-use objects::status::StatusError;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::{RunSource, RunTable};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::wire::{PilotRuns, UnreadIndexes};
+use stoa_manifests::workload::IndexSet;
+use stoa_objects::status::StatusError;
 
 /// A message may have a path, so each of a million indexes could have its own.
 const CAUSES_MAX: usize = 8;

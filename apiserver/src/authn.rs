@@ -25,9 +25,9 @@ pub mod session;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::clock::format_time;
-use manifests::token::{JoinRole, JoinToken};
-use objects::user::{JOINERS, User};
+use stoa_client::clock::format_time;
+use stoa_manifests::token::{JoinRole, JoinToken};
+use stoa_objects::user::{JOINERS, User};
 use ring::hmac;
 
 use crate::pki::ClusterCa;
@@ -161,7 +161,7 @@ pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::user::MASTERS;
+    use stoa_objects::user::MASTERS;
 
     #[test]
     fn join_tokens() {

@@ -9,15 +9,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use objects::{keys, metadata, object};
-pub use registry::data_version::VersionRecord;
-use registry::migrations::copy::migrate_copies;
-pub use registry::migrations::current_record;
-use registry::vault::Vault;
-pub use registry::vault::seal::DataKey;
-use store::KvItem;
-use store::backup::{ArchiveCorruption, RestoreError, RestoreOptions};
-pub use store::backup::{BackupSummary, RecoverError, SurvivingMember};
+use stoa_objects::{keys, metadata, object};
+pub use stoa_registry::data_version::VersionRecord;
+use stoa_registry::migrations::copy::migrate_copies;
+pub use stoa_registry::migrations::current_record;
+use stoa_registry::vault::Vault;
+pub use stoa_registry::vault::seal::DataKey;
+use stoa_store::KvItem;
+use stoa_store::backup::{ArchiveCorruption, RestoreError, RestoreOptions};
+pub use stoa_store::backup::{BackupSummary, RecoverError, SurvivingMember};
 
 use crate::ambient;
 use crate::migrations::directory::{self, DataVersionError};
@@ -46,7 +46,7 @@ pub enum SnapshotError {
     Stopped(#[from] RecoverError),
     /// The cluster does not respond.
     #[error(transparent)]
-    Store(#[from] store::TxnError),
+    Store(#[from] stoa_store::TxnError),
     /// A later release has written the snapshot or the directory.
     #[error(transparent)]
     DataVersion(#[from] DataVersionError),
@@ -82,7 +82,7 @@ pub enum SnapshotError {
     RootKey(usize),
     /// The root keys are another cluster's.
     #[error("these keys do not decrypt the snapshot's Secrets: use those of its cluster")]
-    WrongRoots(#[source] Box<objects::status::StatusError>),
+    WrongRoots(#[source] Box<stoa_objects::status::StatusError>),
     /// The namespace to export is missing.
     #[error("the snapshot has no namespace {0:?}: check the name, or use an older snapshot")]
     NoNamespace(String),
@@ -143,7 +143,7 @@ struct ScannedSnapshot {
 fn scan(file: &Path, mut visit: impl FnMut(KvItem)) -> Result<ScannedSnapshot, SnapshotError> {
     let version_key = keys::data_version();
     let mut version = VersionRecord::default();
-    let (summary, attachment) = store::backup::scan(file, |block| {
+    let (summary, attachment) = stoa_store::backup::scan(file, |block| {
         for item in block {
             if item.key == version_key {
                 version = VersionRecord::decode(&item);
@@ -209,10 +209,10 @@ pub fn restore(file: &Path, to: &RestoreTarget) -> Result<BackupSummary, Snapsho
     let options = RestoreOptions {
         data_dir: dir,
         name: to.name.clone(),
-        cluster_id: store::backup::cluster_id(found.digest, &members, &to.token),
+        cluster_id: stoa_store::backup::cluster_id(found.digest, &members, &to.token),
         members,
     };
-    Ok(store::backup::restore(file, &options)?)
+    Ok(stoa_store::backup::restore(file, &options)?)
 }
 
 /// Returns the objects of a namespace: those of these `kinds`, or all if there are none. Blocks.
@@ -291,7 +291,7 @@ pub async fn of_stopped_server(
     data_dir: &Path,
     dirs: &KeyDirs,
 ) -> Result<impl Iterator<Item = io::Result<Bytes>> + use<>, SnapshotError> {
-    let backup = store::backup::backup_of_stopped(&data_dir.join("store")).await?;
+    let backup = stoa_store::backup::backup_of_stopped(&data_dir.join("store")).await?;
     let attachment = if dirs.backup_key().exists() {
         Some(BackupKey::read(&dirs.backup_key())?.seal(&ClusterKeys::read(dirs)?))
     } else {

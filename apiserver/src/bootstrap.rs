@@ -8,20 +8,20 @@ pub(crate) mod roles;
 mod storage;
 
 use jiff::Timestamp;
-use manifests::bundle::Transaction;
-use manifests::codec;
-use manifests::kinds::agent::LEASE_NAMESPACE;
-use objects::body::{BodyMediaType, RawBody};
-use objects::params::Params;
-use objects::registry::builtin::CRD_PLURAL;
-use objects::status::StatusError;
-use objects::user::User;
-use objects::{keys, metadata, object};
-use registry::kinds::namespace::PROTECTED;
-use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
-use registry::rbac::GROUP;
-use registry::staged_txn::StagedTxn;
-use registry::{data_version, migrations};
+use stoa_manifests::bundle::Transaction;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::params::Params;
+use stoa_objects::registry::builtin::CRD_PLURAL;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::kinds::namespace::PROTECTED;
+use stoa_registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
+use stoa_registry::rbac::GROUP;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::{data_version, migrations};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ pub(crate) async fn ensure_system_objects(
         .iter()
         .chain(&[LEASE_NAMESPACE])
         .map(|name| operation("v1", "namespaces", name, &namespace(name)));
-    let definitions = manifests::kinds::definition_texts().map(|text| {
+    let definitions = stoa_manifests::kinds::definition_texts().map(|text| {
         let body: Value = codec::from_str(text).expect("a definition is JSON");
         let name = metadata::text(&body, "name").to_owned();
         operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::body::RawBody;
-use objects::object::ResponseObject;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::user::User;
-use registry::read::ListPage;
+use stoa_objects::body::RawBody;
+use stoa_objects::object::ResponseObject;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::user::User;
+use stoa_registry::read::ListPage;
 use serde_json::Value;
 
 /// The verb of a request.
@@ -106,7 +106,7 @@ pub(crate) struct TransactionCall {
     pub is_in_process: bool,
     /// The user.
     pub user: User,
-    /// The body, `manifests::bundle::Transaction`.
+    /// The body, `stoa_manifests::bundle::Transaction`.
     pub body: RawBody,
     /// `dryRun=All`, `fieldValidation`.
     pub params: Params,

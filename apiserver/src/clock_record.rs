@@ -6,8 +6,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use client::clock::format_time;
-use objects::status::StatusError;
+use stoa_client::clock::format_time;
+use stoa_objects::status::StatusError;
 use serde::{Deserialize, Serialize};
 
 /// The file in the data directory that holds the record.

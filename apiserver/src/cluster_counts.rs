@@ -8,15 +8,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 
-use health::conditions;
+use stoa_health::conditions;
 use jiff::Timestamp;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::dependency::DependencyState;
-use manifests::kinds::GROUP;
-use manifests::kinds::agent::DISK_PRESSURE;
-use manifests::lifecycle::TaskState;
-use objects::keys::ObjectKeyParts;
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::dependency::DependencyState;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::agent::DISK_PRESSURE;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_objects::keys::ObjectKeyParts;
 use serde::Deserialize;
 
 /// Maximum number of label values per metric. Stoa has about forty causes and reasons; Mesos

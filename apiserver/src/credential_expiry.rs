@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use client::clock::{Validity, describe_end, format_time};
-use manifests::client_load::ServerWarning;
-use objects::user::{AGENTS, JOINERS, SERVERS, User};
+use stoa_client::clock::{Validity, describe_end, format_time};
+use stoa_manifests::client_load::ServerWarning;
+use stoa_objects::user::{AGENTS, JOINERS, SERVERS, User};
 
 use crate::authn::VerifiedToken;
 use crate::authn::claims::{POD_NAME_KEY, parse_user_name};

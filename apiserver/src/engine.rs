@@ -47,24 +47,24 @@ pub(crate) mod unstored;
 use std::sync::Arc;
 use std::time::Duration;
 
-use manifests::bundle::Transaction;
-use objects::derived::Derived;
-use objects::keys;
-use objects::object::ResponseObject;
-use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
-use registry::admission::quota::displacement_plan::FullNamespaces;
-use registry::admission::snapshot::AdmissionSnapshot;
-use registry::authorize::{AuthorizationMode, Authorizer};
-use registry::rbac::RbacIndex;
-use registry::read::{self, ReadRevision};
-use registry::service_ranges::ServiceRangeFlags;
-use registry::staged_txn::StagedTxn;
-use registry::vault::Vault;
-use registry::verbs::{self, scale, transaction};
-use registry::write::{WriteContext, check_read_owner};
+use stoa_manifests::bundle::Transaction;
+use stoa_objects::derived::Derived;
+use stoa_objects::keys;
+use stoa_objects::object::ResponseObject;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::status::StatusError;
+use stoa_registry::admission::quota::displacement_plan::FullNamespaces;
+use stoa_registry::admission::snapshot::AdmissionSnapshot;
+use stoa_registry::authorize::{AuthorizationMode, Authorizer};
+use stoa_registry::rbac::RbacIndex;
+use stoa_registry::read::{self, ReadRevision};
+use stoa_registry::service_ranges::ServiceRangeFlags;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::vault::Vault;
+use stoa_registry::verbs::{self, scale, transaction};
+use stoa_registry::write::{WriteContext, check_read_owner};
 use results::CommittedResult;
-use store::{ReplicatedStore, StoreView};
+use stoa_store::{ReplicatedStore, StoreView};
 use write::WriteRequest;
 
 use self::parse::is_dry_run;
@@ -232,7 +232,7 @@ impl ApiEngine {
         }
         let item = item.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name))?;
         let object = ResponseObject::Stored(self.vault.open(item));
-        if call.user.is_in(objects::user::AGENTS) {
+        if call.user.is_in(stoa_objects::user::AGENTS) {
             check_read_owner(&self.authorizer(), &call.user, resource, &object.to_value())?;
         }
         let object = match object {
@@ -345,7 +345,7 @@ impl ApiEngine {
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             staged.may_omit_managed_fields =
-                call.params.flag(client::transaction::OMIT_MANAGED_FIELDS);
+                call.params.flag(stoa_client::transaction::OMIT_MANAGED_FIELDS);
             transaction::run(staged, &parsed, context)
         };
         let committed = self.write(&request, &plan).await?;

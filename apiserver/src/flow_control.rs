@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::rate_limit::TokenRate;
-use manifests::client_load::ClientLoad;
-use objects::status::StatusError;
-use objects::user::{AGENTS, CONTROLLERS, MASTERS, User};
+use stoa_client::rate_limit::TokenRate;
+use stoa_manifests::client_load::ClientLoad;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, CONTROLLERS, MASTERS, User};
 use tokio::time::Instant;
 
 use crate::fair::FairQueueLimits;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::wire::{
+use stoa_manifests::wire::{
     HeartbeatAge, HeartbeatAges, HeartbeatSerial, HolderActivity, RoutingProgress,
 };
 use serde::{Deserialize, Serialize};

@@ -16,8 +16,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use mailbox::{QueuedEvent, WatchMailbox};
-use registry::vault::Vault;
-use store::{Compacted, ReplicatedStore, Revision};
+use stoa_registry::vault::Vault;
+use stoa_store::{Compacted, ReplicatedStore, Revision};
 
 use crate::flow_control::{ByteBudget, FlowBudget, WATCH_BYTES};
 pub(crate) use event::Event;
@@ -381,7 +381,7 @@ impl WatchHubFeeder {
 
     /// Distributes changes in small batches, because new watches wait for the lock and other tasks
     /// wait for this thread. Returns true if any watch was woken.
-    async fn dispatch(&self, changes: Vec<Arc<store::KeyChange>>) -> bool {
+    async fn dispatch(&self, changes: Vec<Arc<stoa_store::KeyChange>>) -> bool {
         let mut waited = false;
         let is_behind = changes.len() > CATCH_UP_BATCH;
         for turn in changes.chunks(if is_behind { CATCH_UP_BATCH } else { BATCH }) {

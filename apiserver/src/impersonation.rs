@@ -4,11 +4,11 @@
 use std::fmt;
 
 use http::HeaderMap;
-use objects::status::StatusError;
-use objects::user::{
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{
     ANONYMOUS, AUTHENTICATED, RequestAttributes, SERVICE_ACCOUNTS, UNAUTHENTICATED, User,
 };
-use registry::rbac::as_service_account;
+use stoa_registry::rbac::as_service_account;
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "impersonate-";
@@ -87,7 +87,7 @@ fn parse_header(name: &str, value: &str) -> Result<Option<ImpersonationHeader>, 
 /// Decodes `%xx`, which keys use for characters that header names cannot contain. A key that does
 /// not decode stays unchanged.
 fn unescape(key: &str) -> String {
-    objects::params::percent_decode(key).map_or_else(|| key.to_owned(), Into::into)
+    stoa_objects::params::percent_decode(key).map_or_else(|| key.to_owned(), Into::into)
 }
 
 impl ImpersonationHeader {

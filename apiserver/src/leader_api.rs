@@ -8,12 +8,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
-use registry::rbac::RbacIndex;
-use registry::service_ranges::ServiceRangeFlags;
-use registry::vault::Vault;
-use store::StoreView;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::status::StatusError;
+use stoa_registry::rbac::RbacIndex;
+use stoa_registry::service_ranges::ServiceRangeFlags;
+use stoa_registry::vault::Vault;
+use stoa_store::StoreView;
 
 use crate::call::TransactionCall;
 use crate::engine::quota_locks::QuotaLockGuard;

@@ -1,7 +1,7 @@
 //! `LeaderContact`: finds the outages in the times at which a server has seen a working leader.
 
-use manifests::kinds::recovery::OUTAGE_MIN_MS;
-use manifests::wire::ServerOutage;
+use stoa_manifests::kinds::recovery::OUTAGE_MIN_MS;
+use stoa_manifests::wire::ServerOutage;
 
 /// For how long later leaders report a gap that began and ended in one epoch. The leader of that epoch
 /// may fail before it has stored the gap, although its status already has its epoch. The time

@@ -2,10 +2,10 @@
 //! which join later know it too.
 
 use bytes::Bytes;
-use manifests::codec;
-use objects::keys;
+use stoa_manifests::codec;
+use stoa_objects::keys;
 use serde::{Deserialize, Serialize};
-use store::{ReplicatedStore, TxnOp};
+use stoa_store::{ReplicatedStore, TxnOp};
 
 /// Where clients, agents and Pods reach any of the servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

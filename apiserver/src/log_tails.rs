@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use bytes::Bytes;
-use client::channel::STDOUT;
-use client::pipe::{PipeChunk, PipeMessage};
+use stoa_client::channel::STDOUT;
+use stoa_client::pipe::{PipeChunk, PipeMessage};
 use jiff::{SignedDuration, Timestamp};
-use manifests::kinds::GROUP;
-use manifests::wire::{ContainerLogTail, IndexLogHeader, LogTail};
-use manifests::workload::IndexSet;
-use objects::params::Params;
-use objects::status::StatusError;
-use objects::{keys, metadata, object};
-use registry::staged_txn::StagedTxn;
-use registry::task_fields::TaskFields;
-use registry::vault::Vault;
-use store::{Revision, StoreView};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::wire::{ContainerLogTail, IndexLogHeader, LogTail};
+use stoa_manifests::workload::IndexSet;
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::task_fields::TaskFields;
+use stoa_registry::vault::Vault;
+use stoa_store::{Revision, StoreView};
 
 use crate::run_sources;
 

@@ -2,10 +2,10 @@
 
 pub(crate) mod quorum;
 
-use objects::status::{GroupResource, StatusError};
+use stoa_objects::status::{GroupResource, StatusError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use store::{RaftMember, RaftRole, SplitSide, UndecidedSplit};
+use stoa_store::{RaftMember, RaftRole, SplitSide, UndecidedSplit};
 
 const BEHIND: &str = "Behind";
 

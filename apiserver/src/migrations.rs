@@ -1,4 +1,4 @@
-//! Raises the cluster's data version, and runs the steps of `registry::migrations`.
+//! Raises the cluster's data version, and runs the steps of `stoa_registry::migrations`.
 //!
 //! Every server announces its version. A new leader migrates as far as the servers allow before its
 //! controllers start, and does the rest once the last server has been upgraded.
@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use log_throttle::LogThrottle;
-use manifests::data_version::DataVersion;
-use objects::status::StatusError;
-use registry::data_version::{self, VersionRecord, stored_version};
-use registry::migrations::{Step, steps_up_to};
-use registry::read::ReadRevision;
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::data_version::DataVersion;
+use stoa_objects::status::StatusError;
+use stoa_registry::data_version::{self, VersionRecord, stored_version};
+use stoa_registry::migrations::{Step, steps_up_to};
+use stoa_registry::read::ReadRevision;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
 use tokio::time::Instant;
 
 use crate::ambient;

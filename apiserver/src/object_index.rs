@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use store::{KvItem, Revision, StoreView};
+use stoa_store::{KvItem, Revision, StoreView};
 
 /// The most objects and bytes in one batch: about 10 ms of decoding.
 const BATCH_OBJECTS_MAX: usize = 1_000;

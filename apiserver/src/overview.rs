@@ -8,7 +8,7 @@ pub(crate) mod tasks;
 
 use std::collections::BTreeMap;
 
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 use serde::Serialize;
 
 use crate::members::ReplicaLag;

@@ -44,17 +44,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use objects::body::{BodyMediaType, RawBody};
-use objects::keys::{self, ObjectKeyParts};
-use objects::metadata;
-use objects::params::Params;
-use objects::status::StatusError;
-use objects::user::User;
-use registry::staged_txn::StagedTxn;
-use registry::verbs;
-use registry::write::WriteContext;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::keys::{self, ObjectKeyParts};
+use stoa_objects::metadata;
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs;
+use stoa_registry::write::WriteContext;
 use serde_json::Value;
-use store::{HistoryRecord, StoreView};
+use stoa_store::{HistoryRecord, StoreView};
 
 use crate::authn::issuer::Issuer;
 use crate::call::{Annotations, RequestVerb, ResourceCall};

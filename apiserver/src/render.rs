@@ -1,12 +1,12 @@
 //! Encodes responses as JSON. Stored text is copied, never parsed. Also formats durations for tables.
 
 use bytes::Bytes;
-use objects::object::{self, ResponseObject};
-use objects::order;
-use objects::registry::ResourceDescriptor;
-use registry::read::ListPage;
+use stoa_objects::object::{self, ResponseObject};
+use stoa_objects::order;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_registry::read::ListPage;
 use serde_json::{Map, Value, json};
-use store::KvItem;
+use stoa_store::KvItem;
 
 /// Encodes one object as JSON, with a trailing newline like Go's encoder.
 #[must_use]

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
-use objects::user::{RequestAttributes, User};
-use objects::{body, metadata};
-use registry::authorize::Authorizer;
-use registry::rbac::PolicyRule;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_objects::{body, metadata};
+use stoa_registry::authorize::Authorizer;
+use stoa_registry::rbac::PolicyRule;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -258,8 +258,8 @@ fn attributes(attrs: ReviewResourceAttributes) -> RequestAttributes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::registry::builtin;
-    use objects::user::{AGENTS, MASTERS};
+    use stoa_objects::registry::builtin;
+    use stoa_objects::user::{AGENTS, MASTERS};
 
     fn run_review(kind: &str, object: &Value) -> Result<Value, StatusError> {
         let all = builtin::descriptors();

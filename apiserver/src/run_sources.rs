@@ -6,12 +6,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::GROUP;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::RunSource;
-use manifests::wire::{DeletedTask, HistoryHead, KeptRunsRequest, KeptRunsResponse};
-use objects::{keys, object};
-use store::{KvItem, Revision, StoreView};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::RunSource;
+use stoa_manifests::wire::{DeletedTask, HistoryHead, KeptRunsRequest, KeptRunsResponse};
+use stoa_objects::{keys, object};
+use stoa_store::{KvItem, Revision, StoreView};
 
 pub(crate) const PLURAL: &str = "runhistories";
 
@@ -170,8 +170,8 @@ fn text(item: &KvItem) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use registry::staged_txn::StagedTxn;
-    use registry::write::WriteContext;
+    use stoa_registry::staged_txn::StagedTxn;
+    use stoa_registry::write::WriteContext;
     use serde_json::{Value, json};
 
     use super::*;

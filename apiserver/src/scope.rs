@@ -3,11 +3,11 @@
 //! A read is authorised for one resource, and perhaps for one namespace and one name. Indexes, caches and replays only
 //! find candidates. Each candidate must lie within that scope, so that a fault in one of them cannot disclose it.
 
-use objects::keys;
-use objects::object::ResponseObject;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
-use objects::user::RequestAttributes;
+use stoa_objects::keys;
+use stoa_objects::object::ResponseObject;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::RequestAttributes;
 
 use crate::server_annotations::ServerAnnotations;
 

@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::read::{DeflateDecoder, DeflateEncoder};
-use manifests::codec;
-use manifests::kinds::submission::SealedVariables;
-use manifests::wire::SealRequest;
-use objects::status::StatusError;
-use registry::vault::Vault;
-use registry::vault::seal::DataKey;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::submission::SealedVariables;
+use stoa_manifests::wire::SealRequest;
+use stoa_objects::status::StatusError;
+use stoa_registry::vault::Vault;
+use stoa_registry::vault::seal::DataKey;
 
 /// The kernel's limit for one variable.
 const VARIABLE_BYTES_MAX: usize = 128 << 10;

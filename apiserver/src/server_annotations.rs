@@ -4,14 +4,14 @@
 //! They are stored in the object so that they change in one transaction with it, and reach its watchers in
 //! order. Each is computed again after a write that lacks it.
 
-use manifests::wire::{
+use stoa_manifests::wire::{
     CLASS_ALIAS_ANNOTATION, DESIRED_CUSTOM_REPLICAS, DESIRED_REPLICAS, WAITS_FOR_ANNOTATION,
 };
-use objects::object::{self, ResponseObject};
-use objects::registry::ResourceDescriptor;
-use registry::plugins::login::ISSUED_AT;
+use stoa_objects::object::{self, ResponseObject};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_registry::plugins::login::ISSUED_AT;
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 /// The keys that a response leaves out. By default there are none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

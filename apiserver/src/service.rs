@@ -16,12 +16,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use manifests::data_version::DataVersion;
-use manifests::kinds::pod_network::PodNetworkSpec;
-use manifests::token::JoinRole;
-use objects::user::User;
-use registry::data_version::stored_version;
-use registry::service_ranges::ServiceRangeFlags;
+use stoa_manifests::data_version::DataVersion;
+use stoa_manifests::kinds::pod_network::PodNetworkSpec;
+use stoa_manifests::token::JoinRole;
+use stoa_objects::user::User;
+use stoa_registry::data_version::stored_version;
+use stoa_registry::service_ranges::ServiceRangeFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -126,7 +126,7 @@ pub struct Options {
     /// Size and time limits of the API.
     pub limits: ApiLimits,
     /// Size and time limits of the store.
-    pub store_limits: store::StoreLimits,
+    pub store_limits: stoa_store::StoreLimits,
 }
 
 impl Default for Options {
@@ -157,7 +157,7 @@ impl Default for Options {
             explanations: None,
             pod_network: default_pod_network(),
             limits: ApiLimits::default(),
-            store_limits: store::StoreLimits::default(),
+            store_limits: stoa_store::StoreLimits::default(),
         }
     }
 }
@@ -167,7 +167,7 @@ impl Default for Options {
 pub struct Service {
     context: Arc<ApiContext>,
     listener: ApiListener,
-    store: store::Service,
+    store: stoa_store::Service,
     feeder: WatchHubFeeder,
     leadership_publisher: leadership::LeadershipPublisher,
     leadership: watch::Receiver<ServerLeadership>,

@@ -2,17 +2,17 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::jsonpath::JsonPathExpr;
-use manifests::kinds::GROUP;
-use manifests::kinds::agent::{CANNOT_START_RUNS, starts_failing};
-use objects::registry::{Column, ColumnSource, ResourceDescriptor};
-use objects::{metadata, partial};
-use registry::admission::quota::QuotaFields;
-use registry::duration::human_duration;
-use registry::kinds::storage::class;
-use registry::kinds::{self, AgeFormatter};
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::jsonpath::JsonPathExpr;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::agent::{CANNOT_START_RUNS, starts_failing};
+use stoa_objects::registry::{Column, ColumnSource, ResourceDescriptor};
+use stoa_objects::{metadata, partial};
+use stoa_registry::admission::quota::QuotaFields;
+use stoa_registry::duration::human_duration;
+use stoa_registry::kinds::storage::class;
+use stoa_registry::kinds::{self, AgeFormatter};
 use serde_json::{Map, Value, json};
 
 use crate::render;
@@ -139,7 +139,7 @@ fn cell(
 ) -> Value {
     match &column.source {
         ColumnSource::Health => {
-            let health = now.and_then(|now| health::of_object(object, now));
+            let health = now.and_then(|now| stoa_health::of_object(object, now));
             health.map(|health| health.to_string()).into()
         }
         ColumnSource::AgentPhase => agent_phase(object),

@@ -8,14 +8,14 @@ mod order;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::object;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::selector::Selector;
-use objects::status::StatusError;
-use registry::{duration, kinds};
+use stoa_objects::object;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
+use stoa_registry::{duration, kinds};
 use serde_json::{Value, json};
-use store::{KvItem, Revision};
+use stoa_store::{KvItem, Revision};
 
 use crate::table;
 

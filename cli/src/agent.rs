@@ -7,11 +7,11 @@ mod traffic;
 
 use std::path::PathBuf;
 
-use ::agent::task::LogRotation;
-use ::agent::{HeartbeatState, KubeletListen, NetworkOptions, Subnet};
-use manifests::duration::Span;
-use manifests::kinds::Reserved;
-use manifests::kinds::pod_network::PodRouting;
+use stoa_agent::task::LogRotation;
+use stoa_agent::{HeartbeatState, KubeletListen, NetworkOptions, Subnet};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Reserved;
+use stoa_manifests::kinds::pod_network::PodRouting;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::flag_values::parse_resources;
@@ -214,7 +214,7 @@ impl Args {
     /// Call it before the process has a second thread.
     pub(crate) fn join_namespaces(&self) -> CliResult {
         let joined = self.namespaces_of.map_or(Ok(()), |holder| {
-            ::agent::rootless::join(holder, !self.no_uplink)
+            stoa_agent::rootless::join(holder, !self.no_uplink)
         });
         joined.map_err(|error| {
             let failure =
@@ -224,12 +224,12 @@ impl Args {
     }
 
     /// Adds what this agent uses to the checks of `stoa doctor`.
-    pub(crate) fn add_checks(self, plan: &mut ::agent::DoctorPlan) {
+    pub(crate) fn add_checks(self, plan: &mut stoa_agent::DoctorPlan) {
         let data_dir = plan.agent_dir.get_or_insert(self.data_dir);
         // The package installs the sample configuration also on hosts that run no agent.
         if self.server != [SERVER_DEFAULT]
             || self.token.is_some()
-            || ::agent::has_agent_state(data_dir).unwrap_or(true)
+            || stoa_agent::has_agent_state(data_dir).unwrap_or(true)
         {
             plan.servers.retain(|url| !self.server.contains(url));
             plan.servers.extend(self.server);
@@ -257,14 +257,14 @@ pub(crate) async fn run(args: Args) -> CliResult {
     }
     let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
     let options = options(args)?;
-    ::agent::protect_from_oom_killer();
+    stoa_agent::protect_from_oom_killer();
     let name = options.name.clone();
     let failed = |e: Box<dyn std::error::Error + Send + Sync>| {
         CliError::new(format!("agent {name} cannot run")).with_cause(e)
     };
     let servers = options.servers.join(", ");
     tokio::spawn(systemd::report_start_and_stop(shutdown.clone()));
-    let (service, handle) = ::agent::Service::start(options)
+    let (service, handle) = stoa_agent::Service::start(options)
         .await
         .map_err(|e| failed(Box::new(e)))?;
     tracing::info!(name, pid = std::process::id(), "running");
@@ -276,7 +276,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
 }
 
 /// Reports to systemd whether the agent reaches a server.
-async fn report_readiness(agent: ::agent::Handle, servers: String) {
+async fn report_readiness(agent: stoa_agent::Handle, servers: String) {
     let mut heartbeats = agent.heartbeats();
     heartbeats.mark_changed();
     while heartbeats.changed().await.is_ok() {
@@ -304,17 +304,17 @@ pub(crate) fn own_program() -> std::io::Result<PathBuf> {
     })
 }
 
-fn options(args: Args) -> CliResult<::agent::Options> {
+fn options(args: Args) -> CliResult<stoa_agent::Options> {
     let program = own_program().map_err(|e| {
         CliError::new("cannot determine the path of the stoa executable").with_cause(e)
     })?;
     validate_reservations(&args.reserve, args.resources.as_ref())?;
-    let name = args.name.or_else(|| ::agent::joined_name(&args.data_dir));
+    let name = args.name.or_else(|| stoa_agent::joined_name(&args.data_dir));
     let name = name.map_or_else(host_name, Ok)?;
     let (ingress, dns) = args.traffic.into_configs()?;
     let optional = |flag, text: Option<String>| text.map(|text| resolve_address(flag, &text));
-    let defaults = ::agent::Options::default();
-    Ok(::agent::Options {
+    let defaults = stoa_agent::Options::default();
+    Ok(stoa_agent::Options {
         name,
         data_dir: args.data_dir,
         servers: args.server,
@@ -336,7 +336,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         dns,
         standby: vec![
             program.display().to_string(),
-            ::agent::STANDBY_VERB.to_owned(),
+            stoa_agent::STANDBY_VERB.to_owned(),
         ],
         supervisor: vec![program.display().to_string(), "supervise".to_owned()],
         heartbeat_ms: args.heartbeat.ms(),
@@ -358,7 +358,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         },
         kill_tasks_on_exit: args.kill_tasks_on_exit || args.borrowed,
         exit_grace_max: if args.full_grace_on_exit {
-            ::agent::GRACE_MAX_DEFAULT
+            stoa_agent::GRACE_MAX_DEFAULT
         } else {
             defaults.exit_grace_max
         },

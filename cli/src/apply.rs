@@ -23,10 +23,10 @@ mod single;
 
 mod server;
 
-use apiserver::apply_order::{self, ApplyObject, ApplyResource};
-use manifests::kinds::API_VERSION;
-use objects::registry::builtin::admission;
-use objects::strategic::three_way;
+use stoa_apiserver::apply_order::{self, ApplyObject, ApplyResource};
+use stoa_manifests::kinds::API_VERSION;
+use stoa_objects::registry::builtin::admission;
+use stoa_objects::strategic::three_way;
 use serde_json::Value;
 
 use self::rejection::TransactionFailure;

@@ -7,20 +7,20 @@ mod retry_after;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::clock::{Validity, explain_validity_error};
-use client::edge::exchange;
-use client::edge::failover::{self, ServerEndpoint};
-use client::proxy::Proxy;
-use client::{ApiRequestError, FailureStatus};
+use stoa_client::clock::{Validity, explain_validity_error};
+use stoa_client::edge::exchange;
+use stoa_client::edge::failover::{self, ServerEndpoint};
+use stoa_client::proxy::Proxy;
+use stoa_client::{ApiRequestError, FailureStatus};
 use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-pub(crate) use why::url::{path_segment, with_query};
+pub(crate) use stoa_why::url::{path_segment, with_query};
 
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::{ambient, output};
@@ -451,7 +451,7 @@ mod tests {
     use std::net::TcpListener;
     use std::sync::Arc;
 
-    use apiserver::pki::{self, CertSubject, ClusterCa};
+    use stoa_apiserver::pki::{self, CertSubject, ClusterCa};
 
     use super::*;
     use crate::connect::ConnectionFlags;

@@ -104,7 +104,7 @@ fn read(file: &Path) -> CliResult<Map<String, Value>> {
     };
     let text = std::fs::read(file).map_err(|e| unusable().with_cause(e))?;
     let hint = "use flag names without the dashes as keys, e.g. `data-dir: /var/lib/stoa`";
-    match manifests::decode::parse_verbatim(&text) {
+    match stoa_manifests::decode::parse_verbatim(&text) {
         Ok(Value::Object(flags)) => Ok(flags),
         Ok(Value::Null) => Ok(Map::new()),
         Ok(_) => Err(unusable().hint(hint)),

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use client::edge::failover::ServerEndpoint;
-use client::edge::proxy::from_env;
-use client::proxy::Proxy;
+use stoa_client::edge::failover::ServerEndpoint;
+use stoa_client::edge::proxy::from_env;
+use stoa_client::proxy::Proxy;
 use http::Uri;
 use kube::config::KubeConfigOptions;
-use manifests::duration::{Span, SpanError};
+use stoa_manifests::duration::{Span, SpanError};
 use tokio::net::TcpStream;
 
 use crate::cluster::ClusterConnection;
@@ -114,8 +114,8 @@ impl ConnectionFlags {
             ..Default::default()
         };
         let unusable = || CliError::new(format!("the kubeconfig {origin} cannot be used"));
-        let known = client::kubeconfig::servers(&kubeconfig, self.context.as_deref());
-        let proxy = client::kubeconfig::take_proxy(&mut kubeconfig, self.context.as_deref());
+        let known = stoa_client::kubeconfig::servers(&kubeconfig, self.context.as_deref());
+        let proxy = stoa_client::kubeconfig::take_proxy(&mut kubeconfig, self.context.as_deref());
         let proxy = proxy.map(|url| Proxy::parse(&url)).transpose();
         let proxy = proxy.map_err(|e| unusable().with_cause(format!("invalid proxy-url: {e}")))?;
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
@@ -175,7 +175,7 @@ impl ConnectionFlags {
             });
             return parsed.collect();
         }
-        Ok(client::kubeconfig::with_alternates(primary, known))
+        Ok(stoa_client::kubeconfig::with_alternates(primary, known))
     }
 
     /// Finds and reads the kubeconfig.

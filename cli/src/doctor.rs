@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use ::agent::FindingLevel::{Failed, Skipped, Warning};
-use ::agent::{DoctorPlan, HostFinding};
+use stoa_agent::FindingLevel::{Failed, Skipped, Warning};
+use stoa_agent::{DoctorPlan, HostFinding};
 
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::codec;
-use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
-use manifests::lifecycle::{TaskState, is_outdated, process_at_bind, should_retry};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
+use stoa_manifests::lifecycle::{TaskState, is_outdated, process_at_bind, should_retry};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

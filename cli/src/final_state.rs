@@ -11,14 +11,14 @@
 //!
 //! A task that will be retried is not final. `lifecycle::should_retry` decides that.
 
-use manifests::codec;
-use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
-use why::{UnmetDependency, explain};
+use stoa_manifests::codec;
+use stoa_why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+use stoa_why::{UnmetDependency, explain};
 
 use k8s_openapi::api::core::v1::Pod;
-use manifests::condition::Condition;
-use manifests::kinds::{RestartPolicy, Task, TaskGroup, TaskGroupStatus, TaskStatus};
-use manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, terminal_conditions};
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::{RestartPolicy, Task, TaskGroup, TaskGroupStatus, TaskStatus};
+use stoa_manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, terminal_conditions};
 use serde_json::Value;
 
 /// The time passed to `should_retry` affects only when a retry happens, not whether it does.

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use client::edge::list_watch::{ListWatchSource, WatchEventStream};
-use client::list_watch::{Event, ListedPage};
-use client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource};
+use stoa_client::edge::list_watch::{ListWatchSource, WatchEventStream};
+use stoa_client::list_watch::{Event, ListedPage};
+use stoa_client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource};
 use futures::StreamExt;
 use serde_json::Value;
 
@@ -140,7 +140,7 @@ impl ListWatchSource for JsonCollection {
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Value>, ApiRequestError> {
-        let seconds = client::edge::objects::WATCH_TIMEOUT_S.to_string();
+        let seconds = stoa_client::edge::objects::WATCH_TIMEOUT_S.to_string();
         let pairs = [
             ("watch", "1"),
             ("resourceVersion", version),

@@ -4,7 +4,7 @@
 //! from it. A missing or malformed field is empty: a manifest has not been validated yet.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::codec::{self, or_default};
+use stoa_manifests::codec::{self, or_default};
 use serde::Deserialize;
 use serde_json::Value;
 

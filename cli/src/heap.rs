@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use malloc::HeapMode;
+use stoa_malloc::HeapMode;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Delay before the first release. By then the process has registered and started its watches.
@@ -83,7 +83,7 @@ pub(crate) fn release_if_due() {
     thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
     let releases = RELEASES.load(Ordering::Relaxed);
     if SEEN.replace(releases) != releases {
-        usage_history::release_free_pages();
+        stoa_usage_history::release_free_pages();
     }
 }
 

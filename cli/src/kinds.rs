@@ -5,7 +5,7 @@ mod discovery;
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::definitions;
+use stoa_manifests::kinds::definitions;
 use serde_json::Value;
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
@@ -132,7 +132,7 @@ impl Kinds {
             let names = definition.spec.names;
             DiscoveredKind {
                 group: spec.group,
-                version: manifests::kinds::VERSION.to_owned(),
+                version: stoa_manifests::kinds::VERSION.to_owned(),
                 kind: names.kind,
                 plural: names.plural,
                 singular: names.singular.unwrap_or_default(),

@@ -109,7 +109,7 @@ fn merge_all(all: Vec<Kubeconfig>) -> Result<Kubeconfig, KubeconfigError> {
 
 #[cfg(test)]
 mod tests {
-    use client::kubeconfig::{servers, take_proxy};
+    use stoa_client::kubeconfig::{servers, take_proxy};
 
     use super::*;
 
@@ -196,7 +196,7 @@ mod tests {
         let text = file("a", "https://a", "current-context: a");
         assert!(servers(&Kubeconfig::from_yaml(&text).unwrap(), None).is_empty());
         let urls = ["https://a".to_owned(), "https://b".to_owned()];
-        let text = apiserver::pki::with_servers(&text, &urls).unwrap();
+        let text = stoa_apiserver::pki::with_servers(&text, &urls).unwrap();
         let config = Kubeconfig::from_yaml(&text).unwrap();
         assert_eq!(servers(&config, None), urls);
         assert_eq!(servers(&config, Some("a")), urls);

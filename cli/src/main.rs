@@ -27,7 +27,7 @@ use std::process::ExitCode;
 /// (docs/decisions/013-allocator.md).
 #[cfg(feature = "server")]
 #[global_allocator]
-static ALLOCATOR: malloc::LazyZeroing = malloc::LazyZeroing;
+static ALLOCATOR: stoa_malloc::LazyZeroing = stoa_malloc::LazyZeroing;
 
 mod args;
 mod build_info;
@@ -127,7 +127,7 @@ fn main() -> ExitCode {
 #[cfg(feature = "server")]
 fn main() -> ExitCode {
     // The first allocation would take a huge page. A supervisor enables them again for its tasks.
-    malloc::HeapMode::Compact.apply();
+    stoa_malloc::HeapMode::Compact.apply();
     if let Some(code) = slurm::commands::main() {
         return code;
     }
@@ -136,11 +136,11 @@ fn main() -> ExitCode {
     // argument parser.
     let verb = words.nth(1).unwrap_or_default();
     if verb == "supervise" {
-        return ::agent::supervise(words);
+        return stoa_agent::supervise(words);
     }
-    ::agent::unblock_signals();
-    if verb == ::agent::STANDBY_VERB {
-        return ::agent::standby();
+    stoa_agent::unblock_signals();
+    if verb == stoa_agent::STANDBY_VERB {
+        return stoa_agent::standby();
     }
     if verb == up::rootless::VERB {
         return up::rootless::main(words);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::str::FromStr;
 
-use why::url::path_segment;
+use stoa_why::url::path_segment;
 
 use crate::exit::{CliError, CliResult};
 

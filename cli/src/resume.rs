@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use client::ApiRequestError;
-use client::pipe::{FRAMED_MEDIA_TYPE, PipeMessage, take_frame};
+use stoa_client::ApiRequestError;
+use stoa_client::pipe::{FRAMED_MEDIA_TYPE, PipeMessage, take_frame};
 use futures::StreamExt;
 use http::Response;
 use http::header::CONTENT_TYPE;
@@ -162,7 +162,7 @@ impl<'a, W: Fn(&[u8]) -> CliResult> LogCopy<'a, W> {
 mod tests {
     use std::cell::RefCell;
 
-    use client::pipe::PipeChunk;
+    use stoa_client::pipe::PipeChunk;
 
     use super::*;
 

@@ -28,7 +28,7 @@ const LIBRARY_LOG_FILTER: &str = "openraft=warn,hyper=warn,kube=warn,rustls=erro
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Logging")]
 pub(crate) struct Logging {
-    /// error, warn, info, debug, trace, or a filter such as `stoa=debug,store=info`
+    /// error, warn, info, debug, trace, or a filter such as `stoa=debug,stoa_store=info`
     #[arg(
         long,
         env = "STOA_LOG_LEVEL",

@@ -2,7 +2,7 @@
 //!
 //! Empty and contradictory arguments are refused before the first request, so that none is dropped.
 
-use objects::selector::label;
+use stoa_objects::selector::label;
 
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;

@@ -19,11 +19,11 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use apiserver::ServerBootstrap;
-use client::rate_limit::TokenRate;
-use manifests::duration::Span;
-use manifests::kinds::pod_network::PodNetworkSpec;
-use manifests::resources::canonical;
+use stoa_apiserver::ServerBootstrap;
+use stoa_client::rate_limit::TokenRate;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::pod_network::PodNetworkSpec;
+use stoa_manifests::resources::canonical;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::flags::Args;
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let _heap_releaser = AbortOnDropHandle::new(tokio::spawn(heap::release_periodically()));
     let _heap_policy = AbortOnDropHandle::new(tokio::spawn(heap::follow_load()));
     runtime::raise_nofile_limit();
-    ::agent::protect_from_oom_killer();
+    stoa_agent::protect_from_oom_killer();
     tokio::spawn(systemd::report_start_and_stop(shutdown.clone()));
     let Some((service, handle)) = startup::start(&args, &shutdown).await? else {
         tracing::info!("stopped before the start was complete");
@@ -58,11 +58,11 @@ pub(crate) async fn run(args: Args) -> CliResult {
     };
     let _readiness =
         AbortOnDropHandle::new(tokio::spawn(readiness::report_changes(handle.clone())));
-    let controllers = controllers::Options {
+    let controllers = stoa_controllers::Options {
         agent_timeout_ms: args.agent_timeout.ms(),
         offer_timeout_ms: args.offer_timeout.ms(),
         unshared: unshared(&args),
-        ..controllers::Options::new(handle.client(), 0)
+        ..stoa_controllers::Options::new(handle.client(), 0)
     };
     let controllers = tokio::spawn(leader::run_controllers(
         handle,
@@ -86,10 +86,10 @@ pub(crate) async fn run(args: Args) -> CliResult {
     outcome
 }
 
-fn options(args: &Args) -> CliResult<apiserver::Options> {
+fn options(args: &Args) -> CliResult<stoa_apiserver::Options> {
     let console_listen = args.console_listen.as_ref();
     let console_listen = console_listen.map(|text| resolve_address("--console-listen", text));
-    let mut options = apiserver::Options {
+    let mut options = stoa_apiserver::Options {
         name: args.name.clone(),
         data_dir: args.data_dir.clone(),
         pki_dir: args.pki_dir.clone(),
@@ -108,19 +108,19 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
             args.tls_cert_file.clone(),
             args.tls_private_key_file.clone(),
         )
-        .map(|(certificate, key)| apiserver::pki::CertPaths { certificate, key }),
+        .map(|(certificate, key)| stoa_apiserver::pki::CertPaths { certificate, key }),
         token_auth_file: args.token_auth_file.clone(),
         oidc: args.oidc.clone().options()?,
         encrypted_kinds: args.sealed.clone(),
         service_account_issuer: args.issuer.url(),
         issuer_options: args.issuer.options()?,
-        service_flags: apiserver::ServiceRangeFlags {
+        service_flags: stoa_apiserver::ServiceRangeFlags {
             cidr: args.service_cidr,
             replaces_cidr: args.replace_service_cidr,
             node_ports: args.service_node_port_range,
         },
-        console: apiserver::ConsoleOptions {
-            files: Some(console::file_response),
+        console: stoa_apiserver::ConsoleOptions {
+            files: Some(stoa_console::file_response),
             listen: console_listen.transpose()?,
             cluster_name: args.cluster_name.clone(),
         },
@@ -130,7 +130,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         explanations: Some(Arc::new(explanations::ServerExplanations {
             unshared: unshared(args),
         })),
-        ..apiserver::Options::default()
+        ..stoa_apiserver::Options::default()
     };
     options.limits.rate = args
         .max_requests_per_second

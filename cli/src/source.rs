@@ -11,7 +11,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use manifests::decode::{self, ManifestDocument, ManifestProblem};
+use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 use serde_json::Value;
 
 use crate::exit::{CliError, CliResult};
@@ -198,7 +198,7 @@ impl LoadedManifests {
         for problem in &self.problems {
             output::note(problem);
         }
-        (!self.problems.is_empty()).then(|| why::explain::count(self.problems.len(), "problem"))
+        (!self.problems.is_empty()).then(|| stoa_why::explain::count(self.problems.len(), "problem"))
     }
 
     fn add_source(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use objects::metadata::LAST_APPLIED;
+use stoa_objects::metadata::LAST_APPLIED;
 use serde_json::Value;
 use similar::TextDiff;
 

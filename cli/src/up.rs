@@ -44,11 +44,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::pki::ClusterCa;
+use stoa_apiserver::pki::ClusterCa;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use why::explain::count;
+use stoa_why::explain::count;
 
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::command::console;
@@ -154,7 +154,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
     let mut saved = layout.load_plan()?;
     // Saving the plan would drop the fields that a later release has added.
     for replica in saved.iter().flat_map(|saved| &saved.replicas) {
-        apiserver::check_data_dir(&layout.data(&replica.name))
+        stoa_apiserver::check_data_dir(&layout.data(&replica.name))
             .map_err(|error| CliError::new("cannot start the cluster").with_cause(error))?;
     }
     let random = ambient::random();
@@ -174,7 +174,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
     plan.flags = args.with_remembered(&plan.flags)?;
     plan.dir = layout.root().to_str().map(PathBuf::from);
     let claim = |range| ports.claim(&format!("services-{range}"));
-    notices.extend(plan.choose_service_cidr(::agent::can_program_nftables(), random, claim));
+    notices.extend(plan.choose_service_cidr(stoa_agent::can_program_nftables(), random, claim));
     output::warn(&notices);
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.

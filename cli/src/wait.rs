@@ -8,12 +8,12 @@ mod success;
 
 mod timeout;
 
-use client::ListWatchUpdate;
-use manifests::dependency::{WorkKind, WorkRef};
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::dependency::{WorkKind, WorkRef};
 use serde_json::Value;
 use tokio::time::Instant;
-use why::UnmetDependency;
-use why::explain::deletion::{blockers, unreachable_agent};
+use stoa_why::UnmetDependency;
+use stoa_why::explain::deletion::{blockers, unreachable_agent};
 
 use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -185,7 +185,7 @@ impl ObjectWait<'_> {
             target.kind.singular, target.name
         );
         if let Some(object) = object {
-            let mut remarks = why::lines(&blockers(object));
+            let mut remarks = stoa_why::lines(&blockers(object));
             remarks.extend(goal.typo_hint(&target.kind, object));
             remarks.push(hint);
             hint = remarks.join("\n");

@@ -28,10 +28,10 @@ mod template;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::kinds::agent_group::HOST_FINALIZER;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::agent_group::HOST_FINALIZER;
 use serde_json::json;
 
 use self::ending_replicas::EndingReplicas;

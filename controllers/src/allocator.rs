@@ -59,7 +59,7 @@ mod volumes;
 
 use std::collections::BTreeSet;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use self::accounts::Accounts;
 use self::agents::AgentAvailability;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::lifecycle::TaskState;
-use manifests::wire::{DESIRED_CUSTOM_REPLICAS, DESIRED_REPLICAS};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::wire::{DESIRED_CUSTOM_REPLICAS, DESIRED_REPLICAS};
 
 use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AssumedEvictions, ObjectCache};

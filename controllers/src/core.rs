@@ -13,7 +13,7 @@ mod review;
 mod scores;
 mod write_results;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use self::heartbeats::HeartbeatInbox;
 use self::scores::ScoreCursors;

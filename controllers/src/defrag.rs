@@ -11,9 +11,9 @@ mod consolidation;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::kinds::{Scheduler, Strategy};
-use manifests::lifecycle::TaskState;
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::kinds::{Scheduler, Strategy};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{Ratio, Resources};
 
 use crate::budgets::DisruptionBudgets;
 use crate::fairness::Shares;

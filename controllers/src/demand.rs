@@ -22,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::explain::Explanation;
-use manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
+use stoa_manifests::resources::Resources;
 
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;

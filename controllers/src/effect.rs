@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use client::FailureStatus;
-use client::transaction::WrittenObject;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::codec;
-use manifests::duration::Span;
-use manifests::kinds::group::MEMBER_SUBRESOURCE;
+use stoa_client::FailureStatus;
+use stoa_client::transaction::WrittenObject;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::codec;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::group::MEMBER_SUBRESOURCE;
 use serde_json::Value;
 
 use crate::model::CachedTask;
@@ -114,7 +114,7 @@ fn may_call_webhook(operation: &TransactionOperation) -> bool {
         Some(subresource) => subresource == MEMBER_SUBRESOURCE,
         None if operation.verb == TransactionVerb::Delete => operation
             .body
-            .get(manifests::wire::DELETING_CONTROLLER)
+            .get(stoa_manifests::wire::DELETING_CONTROLLER)
             .is_some(),
         None => matches!(
             operation.verb,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kube::core::PartialObjectMeta;
-use manifests::wire::HeartbeatAges;
+use stoa_manifests::wire::HeartbeatAges;
 
 use crate::effect::{BatchId, BatchResponse};
 use crate::model::{CachedTask, NamespaceContents, OwnerRef, ResourceType};

@@ -3,13 +3,13 @@
 //!
 //! The eviction is recorded on the run and not in the spec, so that `spec.killed` reflects only the
 //! user's intent. The agent stops the run that `status.eviction` names. The evicted run does not count
-//! against `retry.maxAttempts`, and the next run starts without backoff (`manifests::lifecycle`).
+//! against `retry.maxAttempts`, and the next run starts without backoff (`stoa_manifests::lifecycle`).
 
 mod booked;
 
 use std::sync::Arc;
 
-use manifests::bundle::TransactionOperation;
+use stoa_manifests::bundle::TransactionOperation;
 use serde_json::json;
 
 pub(crate) use self::booked::reservable_at_start;

@@ -3,7 +3,7 @@
 //! Events in memory.
 
 use k8s_openapi::api::core::v1::Event;
-use manifests::bundle::TransactionOperation;
+use stoa_manifests::bundle::TransactionOperation;
 
 use crate::model::ObjectKey;
 use crate::txn;

@@ -35,8 +35,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use manifests::duration::Span;
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::{Ratio, Resources};
 
 pub(crate) use claim::{NextRequest, Precedence};
 pub(crate) use fair_share::FairShares;

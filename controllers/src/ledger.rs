@@ -21,7 +21,7 @@ mod what_if;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use manifests::resources::{Ranges, Ratio, Resources};
+use stoa_manifests::resources::{Ranges, Ratio, Resources};
 
 pub(crate) use account::{AgentAccount, ChargeOwner, VolumeCharge, split_by_source};
 pub use affinity_violation::AffinityViolation;

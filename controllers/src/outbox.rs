@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use client::transaction::{SLOW_WEBHOOK_CODE, WrittenObject};
-use manifests::bundle::TransactionOperation;
+use stoa_client::transaction::{SLOW_WEBHOOK_CODE, WrittenObject};
+use stoa_manifests::bundle::TransactionOperation;
 
 use crate::effect::{
     BatchId, BatchResponse, Effect, QueuedWrite, WriteLane, WriteOutcome, WriteRejection, WriteTag,

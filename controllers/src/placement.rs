@@ -16,12 +16,12 @@ mod source;
 mod topology;
 
 use k8s_openapi::api::core::v1::Toleration;
-use manifests::duration::Span;
-use manifests::feasibility::{TaskRequirements, maintenance_conflict, tolerates_cordon};
-use manifests::kinds::gpu::{GpuDemand, GpuSelector};
-use manifests::kinds::{Constraint, Scheduler, Strategy};
-use manifests::ports::HostPortRequest;
-use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::feasibility::{TaskRequirements, maintenance_conflict, tolerates_cordon};
+use stoa_manifests::kinds::gpu::{GpuDemand, GpuSelector};
+use stoa_manifests::kinds::{Constraint, Scheduler, Strategy};
+use stoa_manifests::ports::HostPortRequest;
+use stoa_manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
 
 pub(crate) use choose::{ScoredAgent, agent_cost, choose, choose_without_offers, penalty_cost};
 pub(crate) use colocated::ColocatedRequest;

@@ -23,8 +23,8 @@ mod victim_search;
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
 
 pub(crate) use external_demands::ExternalDemands;
 pub(crate) use victim_policy::{borrowed_by, may_preempt};

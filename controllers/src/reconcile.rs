@@ -64,8 +64,8 @@ mod waiting_launches;
 
 use std::fmt::Debug;
 
-use manifests::bundle::TransactionOperation;
-use manifests::duration::Span;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::duration::Span;
 use serde::Serialize;
 use serde_json::json;
 

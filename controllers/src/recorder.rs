@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::rate_limit::{TokenBucket, TokenRate};
-use client::recorder::{
+use stoa_client::rate_limit::{TokenBucket, TokenRate};
+use stoa_client::recorder::{
     EventGrouping, EventPolicy, EventRecorder, EventReport, event_operation, event_source,
     object_reference,
 };
-use manifests::bundle::TransactionVerb;
-use manifests::duration::Span;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::duration::Span;
 
 use crate::effect::{EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::model::ObjectKey;
@@ -173,7 +173,7 @@ impl EventBatcher {
         }
         let api_version = match record.kind {
             "Pod" | "PersistentVolumeClaim" => "v1",
-            _ => manifests::kinds::API_VERSION,
+            _ => stoa_manifests::kinds::API_VERSION,
         };
         let name = (&*record.namespace, &*record.name);
         let report = EventReport {

@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::kinds::recovery::{
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::recovery::{
     HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus,
 };
-use manifests::wire::HeartbeatAges;
+use stoa_manifests::wire::HeartbeatAges;
 use serde_json::json;
 
 use self::census::AgentCensus;

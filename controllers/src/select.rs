@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorTerm, PodAffinityTerm, Taint, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::feasibility::tolerates_cordon;
-use manifests::selector::{self, tolerates};
+use stoa_manifests::feasibility::tolerates_cordon;
+use stoa_manifests::selector::{self, tolerates};
 
 use crate::model::{CachedAgent, CachedTask, ObjectName, PlacementRules, TaskShape};
 

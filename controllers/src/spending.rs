@@ -9,9 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::kinds::pool::{BidBudget, Spending};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::pool::{BidBudget, Spending};
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};

@@ -2,8 +2,8 @@
 
 pub(crate) mod inherited;
 
-use manifests::explain::{Cause, Explanation};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::explain::{Cause, Explanation};
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::effect::EventRecord;
 use crate::model::CachedTask;

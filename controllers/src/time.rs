@@ -8,8 +8,8 @@ use std::ops::{Add, AddAssign, Sub};
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
-use manifests::duration::Span;
-use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 
 /// An instant, in whole milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,9 +1,9 @@
 //! Builds the operations of transactions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::explain::Explanation;
-use manifests::kinds::API_VERSION;
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::API_VERSION;
 use serde::Serialize;
 use serde_json::{Value, json};
 

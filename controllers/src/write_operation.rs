@@ -1,8 +1,8 @@
 //! `WriteOperation`: one operation of the controllers' transactions. Offers and bindings, which the
 //! allocator writes by the thousand, are encoded without a JSON tree.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{API_VERSION, Offer, OfferSpec, RunTerms};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{API_VERSION, Offer, OfferSpec, RunTerms};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ObjectKey, ObjectName};

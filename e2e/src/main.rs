@@ -9,7 +9,7 @@ mod cli;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use harness::{TestResult, host};
+use stoa_harness::{TestResult, host};
 
 /// Benchmarks and fault tests against real clusters of the `stoa` binary next to this program.
 #[derive(Debug, Parser)]
@@ -110,7 +110,7 @@ enum E2eCommand {
 }
 
 fn main() -> ExitCode {
-    malloc::HeapMode::Compact.apply();
+    stoa_malloc::HeapMode::Compact.apply();
     match run(E2eCli::parse().command) {
         Ok(code) => code,
         Err(error) => {

@@ -178,7 +178,7 @@ def start_schedulers(cluster: ProcessCluster, example: Path) -> subprocess.Popen
 
 
 def library_beside(example: Path) -> Path:
-    return (example / "../../../../controllers/framework").resolve()
+    return (example / "../../../framework").resolve()
 
 
 def run_external(cluster: ProcessCluster, name: str, command: str, state: str, agent: str) -> None:
@@ -247,11 +247,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old", type=os.path.abspath)
     parser.add_argument("new", type=os.path.abspath)
-    parser.add_argument("scheduler", type=Path, help="apiserver/client/examples/scheduler.py in a checkout of the old release")
+    parser.add_argument("scheduler", type=Path, help="manifests/client/examples/scheduler.py in a checkout of the old release")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
     if not (library_beside(args.scheduler) / "python").is_dir():
-        parser.error(f"{args.scheduler} is not in a checkout that has controllers/framework/python")
+        parser.error(f"{args.scheduler} is not in a checkout that has manifests/framework/python")
     if filecmp.cmp(args.old, args.new, shallow=False):
         parser.error("the old and the new binary are the same")
     if not args.isolated:

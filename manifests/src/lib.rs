@@ -1,8 +1,8 @@
 //! The `stoa.dev` API types, for use with `kube`, and exact arithmetic on resources.
 //!
 //! ```
-//! use manifests::kinds::{Task, TaskSpec};
-//! use manifests::resources::ResourceList;
+//! use stoa_manifests::kinds::{Task, TaskSpec};
+//! use stoa_manifests::resources::ResourceList;
 //!
 //! let spec = TaskSpec {
 //!     framework: "batch".to_owned(),

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-use store::ReplicatedStore;
+use stoa_store::ReplicatedStore;
 use support::{StoreTestCluster, TestReplica, converged, leader, must_put};
 
 const RUN_DURATION: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ async fn main() {
         .filter(|names| only.is_none_or(|only| only == names.len()))
     {
         let mut cluster = StoreTestCluster::new(names);
-        cluster.limits = store::StoreLimits::default();
+        cluster.limits = stoa_store::StoreLimits::default();
         let replicas = cluster.start_all().await;
         let leading = leader(&replicas).await;
         print_rss("idle");

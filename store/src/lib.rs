@@ -18,7 +18,7 @@
 
 // `edge/tests` shares test support with `tests/cluster`, which refers to this crate by name.
 #[cfg(test)]
-extern crate self as store;
+extern crate self as stoa_store;
 
 // In reading order.
 mod item;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use manifests::duration::parse_go_duration;
-use manifests::{codec, decode};
+use stoa_manifests::duration::parse_go_duration;
+use stoa_manifests::{codec, decode};
 use serde::Deserialize;
 
 use super::login::{DockerAuthEntry, matches_registry, normalize_registry};

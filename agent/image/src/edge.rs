@@ -34,11 +34,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use runtime::RunId;
-use runtime::container_spec::UnpackedImage;
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::keyed_mutex::KeyedMutex;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::UnpackedImage;
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

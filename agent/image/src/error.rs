@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::edge::outgoing::FailedResponse;
-use runtime::StartBlocker;
-use runtime::edge::files::is_disk_full;
+use stoa_client::edge::outgoing::FailedResponse;
+use stoa_runtime::StartBlocker;
+use stoa_runtime::edge::files::is_disk_full;
 
 use crate::fetch::error::FetchError;
 
@@ -221,7 +221,7 @@ impl ImageErrorKind {
             | FetchError::Stalled(_)
             | FetchError::Interrupted { .. } => Self::Unreachable {
                 host: at,
-                why: client::error_chain(error),
+                why: stoa_client::error_chain(error),
             },
             FetchError::DigestMismatch { found, wanted } => Self::DigestMismatch {
                 what: "a layer".to_owned(),
@@ -234,7 +234,7 @@ impl ImageErrorKind {
                 Self::Malformed(format!("a layer cannot be unpacked: {reason}"))
             }
             FetchError::OverQuota(_) | FetchError::Disk { .. } => {
-                Self::Host(client::error_chain(error))
+                Self::Host(stoa_client::error_chain(error))
             }
             FetchError::Cancelled => Self::Cancelled,
         }

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::codec;
-use runtime::container_spec::ImageConfig;
+use stoa_manifests::codec;
+use stoa_runtime::container_spec::ImageConfig;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

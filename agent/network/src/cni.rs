@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{HostAlias, PodDNSConfig};
-use manifests::kinds::{MesosContainer, PodSettings};
-use runtime::container_spec::{NetworkMode, RunContainers};
+use stoa_manifests::kinds::{MesosContainer, PodSettings};
+use stoa_runtime::container_spec::{NetworkMode, RunContainers};
 use serde::Deserialize;
 
 /// The resolver of the C library ignores further name servers.

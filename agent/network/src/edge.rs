@@ -44,11 +44,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ContainerPort;
-use runtime::RunId;
-use runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
-use runtime::edge::keyed_mutex::KeyedMutex;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
+use stoa_runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::Notify;
 
 use tokio::time::sleep;

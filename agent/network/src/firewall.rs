@@ -16,7 +16,7 @@ pub(crate) mod ruleset;
 #[cfg(test)]
 mod tests;
 
-use runtime::host_problem::HostProblem;
+use stoa_runtime::host_problem::HostProblem;
 
 use self::marks::{ACCEPT_BIT, MARK_PRIORITY};
 use self::ruleset::{ForeignChain, ForeignRule, ForeignTable, RuleEffect};

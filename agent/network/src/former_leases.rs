@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use manifests::kinds::Task;
-use runtime::RunId;
+use stoa_manifests::kinds::Task;
+use stoa_runtime::RunId;
 
 use crate::subnet::IpLeases;
 

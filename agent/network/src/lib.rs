@@ -49,7 +49,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use manifests::kinds::pod_network::PodRouting;
+use stoa_manifests::kinds::pod_network::PodRouting;
 use serde::{Deserialize, Serialize};
 
 pub use route::VXLAN_PORT;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use services::{ServicePortId, ServicePortRoute};
+use stoa_services::{ServicePortId, ServicePortRoute};
 
 /// How long a removal is remembered. The agent learns of a deletion and of the endpoint's removal on
 /// different watches, in any order, and no stop signal waits longer than this after a removal.

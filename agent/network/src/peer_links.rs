@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::net::Ipv4Addr;
 
-use manifests::kinds::agent::PEER_UNREACHABLE;
-use manifests::kinds::pod_network::{PodBlockState, PodRouting};
-use runtime::host_problem::HostProblem;
+use stoa_manifests::kinds::agent::PEER_UNREACHABLE;
+use stoa_manifests::kinds::pod_network::{PodBlockState, PodRouting};
+use stoa_runtime::host_problem::HostProblem;
 
 use crate::link::HostAddress;
 use crate::peers::{ClaimedBlock, PeerRoute};

@@ -24,7 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use manifests::kinds::pod_network::{PodBlockSpec, PodBlockState, PodRouting};
+use stoa_manifests::kinds::pod_network::{PodBlockSpec, PodBlockState, PodRouting};
 
 use super::link::{HostAddress, LOOPBACK};
 use super::nftables::batch::{BaseChain, NetfilterHook, NftBatch};

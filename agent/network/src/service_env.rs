@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use services::ServicePortSpec;
+use stoa_services::ServicePortSpec;
 
 /// Returns the variables of the Service `name`, which is reachable at `host`.
 pub fn service_variables(
@@ -46,7 +46,7 @@ pub fn service_variables(
 
 #[cfg(test)]
 mod tests {
-    use services::ServiceProtocol;
+    use stoa_services::ServiceProtocol;
 
     use super::*;
 

@@ -30,7 +30,7 @@ pub(crate) use frontend::ServiceHostPort;
 use frontend::{Frontend, FrontendKey, TrafficOrigin, frontends, is_api, is_dns};
 pub(crate) use hooks::{DNAT_PRIORITY, OUTPUT_CHAIN};
 use objects::NftObjectCounts;
-use services::{ServicePortId, ServicePortRoute, ServiceProtocol};
+use stoa_services::{ServicePortId, ServicePortRoute, ServiceProtocol};
 
 use super::nftables::batch::NftBatch;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-pub use manifests::subnet::Subnet;
+pub use stoa_manifests::subnet::Subnet;
 
 /// The prefix length of an agent's block of `--task-subnet`. A block has enough addresses for 2,045
 /// runs, and the default subnet has 32 blocks.

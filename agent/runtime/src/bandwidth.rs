@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use manifests::kinds::Task;
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::resources::{Milli, Resources};
 use serde::{Deserialize, Serialize};
 
 const NETWORK: &str = "network";
@@ -69,7 +69,7 @@ impl Bandwidth {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
     use serde_json::json;
 
     use super::*;

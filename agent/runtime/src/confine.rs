@@ -12,7 +12,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use manifests::kinds::MesosRlimit;
+use stoa_manifests::kinds::MesosRlimit;
 use serde::{Deserialize, Serialize};
 
 use self::features::{

@@ -17,8 +17,8 @@ use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
-use manifests::kinds::submission::Submission;
-use manifests::kinds::{MesosContainer, MesosRlimit, MesosTerminal, PodSettings, Security, Volume};
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::{MesosContainer, MesosRlimit, MesosTerminal, PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
 pub use self::directives::{

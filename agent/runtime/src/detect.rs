@@ -1,6 +1,6 @@
 //! Resource detection: computes what an agent offers, using Mesos's rules.
 
-use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, Ranges, Resources};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, Ranges, Resources};
 
 /// The detected resources of a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::condition::Condition;
-use manifests::resources::Milli;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::resources::Milli;
 
 /// File system statistics, from `statvfs`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::num::NonZeroU64;
 
-use manifests::kinds::TaskSpec;
-use manifests::lifecycle::{OOM_KILLED, TaskState, is_start_failure};
+use stoa_manifests::kinds::TaskSpec;
+use stoa_manifests::lifecycle::{OOM_KILLED, TaskState, is_start_failure};
 use serde::{Deserialize, Serialize};
 
 use super::disk_space::format_bytes;

@@ -3,8 +3,8 @@
 mod devices;
 pub(crate) mod pid_shares;
 
-use manifests::kinds::MEMORY_UNLIMITED_BYTES;
-use manifests::resources::{CPUS, MEM, PIDS, Resources};
+use stoa_manifests::kinds::MEMORY_UNLIMITED_BYTES;
+use stoa_manifests::resources::{CPUS, MEM, PIDS, Resources};
 use serde::{Deserialize, Serialize};
 
 use self::devices::STANDARD_DEVICES;
@@ -337,7 +337,7 @@ pub(crate) fn oom_scope(events: &str, hits: u64) -> Option<OomScope> {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

@@ -7,11 +7,11 @@ mod parent;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use manifests::duration::Span;
-use manifests::kinds::namespace_uid::NamespaceIdentity;
-use manifests::kinds::{Attach, PilotSpec, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
-use manifests::resources::{DISK, ResourceList, Resources};
-use manifests::restore::PodOrigin;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::namespace_uid::NamespaceIdentity;
+use stoa_manifests::kinds::{Attach, PilotSpec, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
+use stoa_manifests::resources::{DISK, ResourceList, Resources};
+use stoa_manifests::restore::PodOrigin;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::mesos_run::{MESOS_LIBRARY, MESOS_SANDBOX, MesosRun};
@@ -314,7 +314,7 @@ impl RunSpec {
             submitter: task.spec.host_account().map(str::to_owned),
             ..NamespaceUser::default()
         });
-        spec.peer_variables = manifests::workload::peer_variables(task)?;
+        spec.peer_variables = stoa_manifests::workload::peer_variables(task)?;
         spec.parent = ParentRun::from_task(task);
         spec.mesos = MesosRun::from_task(task);
         spec.attach = task.spec.attach;

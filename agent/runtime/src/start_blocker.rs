@@ -1,7 +1,7 @@
 //! The reasons why a run cannot start, as Kubernetes names them.
 
-use manifests::kinds::submitter::ACCOUNT_MISSING;
-use manifests::lifecycle::HOST_FAILED;
+use stoa_manifests::kinds::submitter::ACCOUNT_MISSING;
+use stoa_manifests::lifecycle::HOST_FAILED;
 use serde::{Deserialize, Serialize};
 
 /// Why a run cannot start, temporarily or permanently.

@@ -1,10 +1,10 @@
 //! Why and how a run is stopped before it exits on its own.
 
-use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, REQUEUED, SPEC_CHANGED};
+use stoa_manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, REQUEUED, SPEC_CHANGED};
 use serde::{Deserialize, Serialize};
 
 /// The default grace period, as in Mesos.
-pub const DEFAULT_GRACE_MS: u64 = manifests::kinds::DEFAULT_GRACE.ms();
+pub const DEFAULT_GRACE_MS: u64 = stoa_manifests::kinds::DEFAULT_GRACE.ms();
 
 /// The most that the second phase adds to a shutdown: the default grace period of a Pod.
 const SECOND_PHASE_MAX_MS: u64 = 30_000;

@@ -1,6 +1,6 @@
 //! Objects for tests, all in the namespace `ns` unless a name has the form `NAMESPACE/NAME`.
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;

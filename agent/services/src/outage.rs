@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use client::recorder::EventReport;
+use stoa_client::recorder::EventReport;
 
 /// `stoa why` ignores a warning that has not been repeated for three of these intervals.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(20);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use client::recorder::{EventReport, object_reference};
+use stoa_client::recorder::{EventReport, object_reference};
 
 use crate::outage::about_part;
 use crate::route::{EndpointScope, ServiceId, ServicePortId, ServicePortRoute, ServiceProtocol};

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use manifests::ingress::BackendProtocol;
-use manifests::wire::SharedName;
+use stoa_manifests::ingress::BackendProtocol;
+use stoa_manifests::wire::SharedName;
 use serde::{Deserialize, Serialize};
 
 use crate::route::{

@@ -12,16 +12,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use client::{Api, error_chain};
-use csi::message::{CsiCall, DevicePluginRegistration, ListDevicesRequest, PluginDeviceList};
-use csi::{GrpcRequest, GrpcResponse, Status};
+use stoa_client::{Api, error_chain};
+use stoa_csi::message::{CsiCall, DevicePluginRegistration, ListDevicesRequest, PluginDeviceList};
+use stoa_csi::{GrpcRequest, GrpcResponse, Status};
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::Agent;
-use manifests::kinds::gpu::GpuHealth;
-use manifests::resources::{GPUS, ResourceList, Resources};
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::sync_dir;
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::kinds::gpu::GpuHealth;
+use stoa_manifests::resources::{GPUS, ResourceList, Resources};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::sync_dir;
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -108,14 +108,14 @@ impl DevicePlugins {
         if server.as_ref().is_some_and(|it| !it.is_finished()) && dir.join(SOCKET).exists() {
             return;
         }
-        let listener = remove_sockets(&dir).and_then(|()| csi::listen(&dir.join(SOCKET)));
+        let listener = remove_sockets(&dir).and_then(|()| stoa_csi::listen(&dir.join(SOCKET)));
         let listener = match listener {
             Ok(listener) => listener,
             Err(error) => return warn!(%error, "cannot listen in {}", dir.display()),
         };
         let plugins = Arc::clone(self);
         let route = move |request| Arc::clone(&plugins).route(dir.clone(), request);
-        let task = tokio::spawn(csi::serve(listener, route));
+        let task = tokio::spawn(stoa_csi::serve(listener, route));
         *server = Some(AbortOnDropHandle::new(task));
     }
 
@@ -222,7 +222,7 @@ impl DevicePlugins {
                 Status::invalid_argument(problem)
             }))
         };
-        Box::pin(csi::unary(request, register)).await
+        Box::pin(stoa_csi::unary(request, register)).await
     }
 
     fn register(
@@ -256,7 +256,7 @@ impl DevicePlugins {
                 let all = all.map(|device| (device.id, device.health == "Healthy"));
                 self.change_devices(&name, |devices| *devices = all.collect());
             };
-            ended = csi::watch(&socket, ListDevicesRequest {}, receive).await;
+            ended = stoa_csi::watch(&socket, ListDevicesRequest {}, receive).await;
             self.change_devices(&name, |all| all.values_mut().for_each(|it| *it = false));
             sleep(CONNECT_INTERVAL).await;
         }

@@ -6,10 +6,10 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use manifests::codec;
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
+use stoa_manifests::codec;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::write_atomic;
 use tracing::warn;
 
 type HeldDevices = BTreeMap<RunId, BTreeSet<String>>;

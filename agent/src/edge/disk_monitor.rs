@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use manifests::condition::Condition;
-use manifests::resources::Milli;
-use runtime::disk_space::{
+use stoa_manifests::condition::Condition;
+use stoa_manifests::resources::Milli;
+use stoa_runtime::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
 };
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::deleted_pods;
-use runtime::edge::files::disk_space::measure;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::deleted_pods;
+use stoa_runtime::edge::files::disk_space::measure;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};

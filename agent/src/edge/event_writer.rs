@@ -3,11 +3,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use client::edge::event_writer::{EventPacing, EventWriter};
-use client::rate_limit::TokenRate;
-use client::recorder::{EventGrouping, EventPolicy, event_source};
-use runtime::RunSpec;
-use runtime::edge::kernel::clock;
+use stoa_client::edge::event_writer::{EventPacing, EventWriter};
+use stoa_client::rate_limit::TokenRate;
+use stoa_client::recorder::{EventGrouping, EventPolicy, event_source};
+use stoa_runtime::RunSpec;
+use stoa_runtime::edge::kernel::clock;
 
 use crate::lifecycle::events::PodEvent;
 

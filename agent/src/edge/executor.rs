@@ -22,11 +22,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use manifests::bundle::TransactionOperation;
-use runtime::StopReason;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
-use runtime::edge::kernel::clock;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_runtime::StopReason;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::write_atomic;
+use stoa_runtime::edge::kernel::clock;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -221,7 +221,7 @@ impl ExecutorServer {
         let stop = CancellationToken::new();
         // Close the streams when the agent stops.
         let _stop_guard = stop.clone().drop_guard();
-        let listener = mesos_listener::serve(
+        let listener = stoa_mesos_listener::serve(
             self.endpoint.listener,
             api::options(),
             Arc::new(state),

@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, GPU_FAILING};
-use manifests::kinds::gpu::{GpuCard, GpuDemand, GpuHealth};
-use manifests::{codec, decode};
-use network::edge::problem::ProblemCondition;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::journal::JournalReader;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::write_atomic;
-use runtime::rootfs::MountSource;
-use runtime::{RunExit, RunId};
+use stoa_manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, GPU_FAILING};
+use stoa_manifests::kinds::gpu::{GpuCard, GpuDemand, GpuHealth};
+use stoa_manifests::{codec, decode};
+use stoa_network::edge::problem::ProblemCondition;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::journal::JournalReader;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::write_atomic;
+use stoa_runtime::rootfs::MountSource;
+use stoa_runtime::{RunExit, RunId};
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::Instant;
 use tracing::warn;
@@ -440,7 +440,7 @@ fn command_exits(dir: &RunDir) -> io::Result<Vec<RunExit>> {
 
 #[cfg(test)]
 mod tests {
-    use runtime::{ExitCause, RunSpec};
+    use stoa_runtime::{ExitCause, RunSpec};
 
     use super::*;
 

@@ -31,11 +31,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use jiff::Timestamp;
-use manifests::wire::ArrayFilesRequest;
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::kernel::{clock, host};
+use stoa_manifests::wire::ArrayFilesRequest;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::kernel::{clock, host};
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -367,7 +367,7 @@ async fn get_log(
         )
     } else if is_flag_set(query.framed.as_ref()) {
         (
-            client::pipe::FRAMED_MEDIA_TYPE,
+            stoa_client::pipe::FRAMED_MEDIA_TYPE,
             Body::from_stream(log.into_frames()),
         )
     } else {
@@ -395,8 +395,8 @@ mod pilot_tests;
 mod tests {
     use axum::http::Request;
     use http_body_util::BodyExt;
-    use runtime::RunSpec;
-    use runtime::edge::files::output::instances::LogInstances;
+    use stoa_runtime::RunSpec;
+    use stoa_runtime::edge::files::output::instances::LogInstances;
     use tower::ServiceExt;
 
     use super::*;

@@ -16,11 +16,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
-use manifests::wire::MesosTaskPermission;
-use mesos::wire::MesosMessageType;
-use mesos_listener::{MesosRequest, MesosResponse, Options, RequestBodyStream, Service, text};
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
+use stoa_manifests::wire::MesosTaskPermission;
+use stoa_mesos_types::wire::MesosMessageType;
+use stoa_mesos_listener::{MesosRequest, MesosResponse, Options, RequestBodyStream, Service, text};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -116,7 +116,7 @@ impl MesosAgentApi {
         };
         let stop = CancellationToken::new();
         let _stop_guard = stop.clone().drop_guard();
-        let served = mesos_listener::serve_accepted(admitted, options, Arc::new(self), stop);
+        let served = stoa_mesos_listener::serve_accepted(admitted, options, Arc::new(self), stop);
         tokio::join!(
             super::http::serve(listener, tls, router, divert),
             gate,
@@ -133,7 +133,7 @@ impl MesosAgentApi {
                 .grant
                 .allows(MesosTaskPermission::List, task.namespace())
         });
-        agent.port = mesos::offer::split_address(&self.address, "").1;
+        agent.port = stoa_mesos_types::offer::split_address(&self.address, "").1;
         if !client.grant.sees_agent {
             (agent.resources, agent.attributes) = Default::default();
         }

@@ -22,9 +22,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::{is_disk_full, write_atomic};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::{is_disk_full, write_atomic};
 use tracing::{info, warn};
 
 const VERSION_FILE: &str = "data-version";

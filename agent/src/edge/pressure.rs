@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use manifests::condition::Condition;
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::cgroup::allocatable::{AllocatableLimits, host_pids_max};
-use runtime::edge::process::usage::field;
+use stoa_manifests::condition::Condition;
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::cgroup::allocatable::{AllocatableLimits, host_pids_max};
+use stoa_runtime::edge::process::usage::field;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{debug, warn};

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::DEFAULT_GRACE_MS;
-use runtime::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::kernel::clock;
-use runtime::edge::kernel::readonly_exe::ReadOnlyExe;
-use runtime::edge::process::kill;
+use stoa_runtime::DEFAULT_GRACE_MS;
+use stoa_runtime::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::kernel::readonly_exe::ReadOnlyExe;
+use stoa_runtime::edge::process::kill;
 use rustix::process::Signal;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -192,7 +192,7 @@ async fn stop_process(target: ProbeTarget, running: (i32, u64), grace: Duration)
         }
         last = deadline.max(Instant::now() + GRACE_AFTER_HOOK_MIN);
     }
-    let signal = runtime::edge::kernel::signals::from_number(plan.stop_signal);
+    let signal = stoa_runtime::edge::kernel::signals::from_number(plan.stop_signal);
     if kill::signal_process(running, signal) {
         sleep_until(last).await;
         let _has_ended = kill::signal_process(running, Signal::KILL);
@@ -228,9 +228,9 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::{Child, Command};
 
-    use runtime::container_spec::{LifecycleHooks, ProcessPlan};
-    use runtime::edge::kernel::procs;
-    use runtime::{RunId, RunSpec};
+    use stoa_runtime::container_spec::{LifecycleHooks, ProcessPlan};
+    use stoa_runtime::edge::kernel::procs;
+    use stoa_runtime::{RunId, RunSpec};
     use serde_json::json;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;

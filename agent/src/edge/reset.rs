@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use runtime::edge::process::{cgroup, recover};
+use stoa_runtime::edge::process::{cgroup, recover};
 use rustix::process::geteuid;
 
 use super::migrations::{self, AgentMigrationError};
@@ -97,7 +97,7 @@ pub fn reset(data_dir: &Path, volumes: ResetVolumes) -> Result<(), AgentResetErr
     require([("stop the tasks", stopped), ("remove the cgroups", killed)])?;
     // A network file system may need the routes to write its last data.
     let unmounted = teardown::unmount_all(&data_dir);
-    let disconnected = network::edge::host::remove_all(root);
+    let disconnected = stoa_network::edge::host::remove_all(root);
     require([
         ("unmount the volumes", unmounted),
         ("remove the links and rules", disconnected),

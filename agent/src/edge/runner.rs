@@ -14,15 +14,15 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
-use client::SharedServerList;
+use stoa_client::SharedServerList;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use manifests::resources::{DISK, Resources};
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::{clock, host};
-use runtime::edge::process::cgroup::Cgroups;
-use runtime::edge::process::recover;
+use stoa_manifests::resources::{DISK, Resources};
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::{clock, host};
+use stoa_runtime::edge::process::cgroup::Cgroups;
+use stoa_runtime::edge::process::recover;
 
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -400,7 +400,7 @@ impl Service {
         let root = self.data_dir.root().to_owned();
         tasks.spawn(saved_servers::keep_saved(root, servers.clone()));
         // Only the parts that neither get work nor report on it may use `direct`.
-        let direct = client::connect_with(tls_configs.client_config(), servers.clone());
+        let direct = stoa_client::connect_with(tls_configs.client_config(), servers.clone());
         let client = connected.get_or_init(|| self.instance.restrict(direct.clone()));
         let host = (self.data_dir.clone(), &self.options.supervisor[..]);
         let own = (&*self.options.name, &*self.address);

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use client::SharedServerList;
+use stoa_client::SharedServerList;
 use k8s_openapi::api::core::v1::ObjectReference;
-use network::edge::recorded_addresses;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::running_runs::RunningRuns;
-use services::ServicesHandle;
+use stoa_network::edge::recorded_addresses;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::running_runs::RunningRuns;
+use stoa_services::ServicesHandle;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -70,7 +70,7 @@ async fn serve(
     let tls = AgentTlsConfigs::new(&identity).map_err(io::Error::other)?;
     let servers = SharedServerList::new(&config.name, &config.servers);
     saved_servers::load(&config.data_dir, &servers);
-    let client = client::connect_with(tls.client_config(), servers);
+    let client = stoa_client::connect_with(tls.client_config(), servers);
     let routes = ServicesHandle::new(&config.name);
     let mut parts = JoinSet::new();
     routes.delay_listeners(START_DELAY_MAX, sockets.has_ingress());

@@ -33,13 +33,13 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use client::channel::{ChannelFrame, ExecResult, PROTOCOLS, UNVERSIONED_PROTOCOL};
-use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use stoa_client::channel::{ChannelFrame, ExecResult, PROTOCOLS, UNVERSIONED_PROTOCOL};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use futures::future::OptionFuture;
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::process::freezer;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::process::freezer;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
@@ -399,7 +399,7 @@ mod tests {
     use axum::body::Body;
     use axum::http::Request;
     use http_body_util::BodyExt;
-    use runtime::{RunSpec, Started};
+    use stoa_runtime::{RunSpec, Started};
     use tower::ServiceExt;
 
     use super::*;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use manifests::kinds::Task;
-use runtime::{CgroupLimits, RunId};
+use stoa_manifests::kinds::Task;
+use stoa_runtime::{CgroupLimits, RunId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::codec;
-use manifests::resources::ResourceList;
-use mesos::amounts;
+use stoa_manifests::codec;
+use stoa_manifests::resources::ResourceList;
+use stoa_mesos_types::amounts;
 use serde_json::{Value, json};
 
 use super::object::MesosTaskVersion;

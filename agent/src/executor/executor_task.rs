@@ -400,5 +400,5 @@ fn uuid(status: &Value) -> Option<&str> {
 }
 
 fn is_terminal_status(status: &Value) -> bool {
-    string_at(status, "/state").is_some_and(mesos::status::is_terminal)
+    string_at(status, "/state").is_some_and(stoa_mesos_types::status::is_terminal)
 }

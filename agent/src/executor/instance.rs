@@ -5,8 +5,8 @@ mod liveness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::Letter;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Letter;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::Value;
 
 use super::call::{CallRejection, string_at};

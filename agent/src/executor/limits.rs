@@ -1,8 +1,8 @@
 //! The cgroup limits of a custom executor, whose tasks run inside its cgroups.
 
-use manifests::kinds::TaskStatus;
-use manifests::resources::{CPUS, MEM};
-use runtime::CgroupLimits;
+use stoa_manifests::kinds::TaskStatus;
+use stoa_manifests::resources::{CPUS, MEM};
+use stoa_runtime::CgroupLimits;
 
 use super::object::MesosTaskVersion;
 

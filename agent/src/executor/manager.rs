@@ -7,7 +7,7 @@ mod status_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runtime::{CgroupLimits, RunId};
+use stoa_runtime::{CgroupLimits, RunId};
 use serde_json::Value;
 
 use super::call::{CallRejection, ExecutorCallKind};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use manifests::kinds::{Letter, TaskStatus};
+use stoa_manifests::kinds::{Letter, TaskStatus};
 use serde_json::{Map, Value, json};
 
 /// The framework messages of one executor.

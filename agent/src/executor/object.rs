@@ -3,9 +3,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use manifests::kinds::{Task, TaskStatus};
-use manifests::lifecycle::TaskState;
-use runtime::RunId;
+use stoa_manifests::kinds::{Task, TaskStatus};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_runtime::RunId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -123,7 +123,7 @@ impl MesosTaskVersion {
 
     /// Returns the Mesos framework ID.
     pub(crate) fn framework(&self) -> &str {
-        mesos::names::framework_id(&self.task)
+        stoa_mesos_types::names::framework_id(&self.task)
     }
 
     pub(crate) fn status(&self) -> &TaskStatus {

@@ -3,9 +3,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
-use manifests::condition::{self, Condition};
-use manifests::kinds::TaskStatus;
-use manifests::lifecycle::{TaskEvent, TaskState, next_state, terminal_conditions};
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::TaskStatus;
+use stoa_manifests::lifecycle::{TaskEvent, TaskState, next_state, terminal_conditions};
 use serde_json::{Value, json};
 
 use super::call::string_at;
@@ -224,7 +224,7 @@ fn patch(
 
 /// Returns the task's state after its executor has reported the state `reported`.
 fn state_after_report(current: TaskState, reported: &str) -> TaskState {
-    let Some(reported) = mesos::status::parse_executor_state(reported) else {
+    let Some(reported) = stoa_mesos_types::status::parse_executor_state(reported) else {
         return current;
     };
     let event = match reported {

@@ -5,8 +5,8 @@ mod paths;
 
 use std::collections::BTreeMap;
 
-use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
-use mesos::{amounts, status};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
+use stoa_mesos_types::{amounts, status};
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::paths::virtual_paths;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runtime::rootfs::{BindMount, DeviceFile, DeviceHook, MountSource, RootfsMount};
+use stoa_runtime::rootfs::{BindMount, DeviceFile, DeviceHook, MountSource, RootfsMount};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

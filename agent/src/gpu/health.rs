@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::gpu::GpuHealth;
-use runtime::{ExitCause, RunExit};
+use stoa_manifests::kinds::gpu::GpuHealth;
+use stoa_runtime::{ExitCause, RunExit};
 use serde::{Deserialize, Serialize};
 
 /// The failures in a row after which a card is failing, if another card has had a success meanwhile.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runtime::container_spec::{
+use stoa_runtime::container_spec::{
     ContainerDirective, ContainerRole, PlanOrigin, PreparedResources, ProcessPlan, ProcessRecord,
     RunContainer, RunDirectives, UnhealthyInstance, top_layer,
 };
-use runtime::{RunSpec, StartBlocker, StopReason};
+use stoa_runtime::{RunSpec, StartBlocker, StopReason};
 
 use super::events::PodEvent;
 use super::status::ContainerStatusView;

@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::duration::Span;
-use runtime::StartBlocker;
-use runtime::container_spec::{
+use stoa_manifests::duration::Span;
+use stoa_runtime::StartBlocker;
+use stoa_runtime::container_spec::{
     ContainerRole, InstanceExit, InstanceExitCause, LifecyclePolicy, ProcessRecord, RunContainer,
     UnpackedImage,
 };
@@ -170,7 +170,7 @@ impl ContainerStatusView<'_> {
             InstanceExitCause::OutOfMemory => "OOMKilled",
             InstanceExitCause::StartError => "StartError",
             InstanceExitCause::Unknown => "ContainerStatusUnknown",
-            InstanceExitCause::Shutdown => manifests::lifecycle::AGENT_STOPPED,
+            InstanceExitCause::Shutdown => stoa_manifests::lifecycle::AGENT_STOPPED,
         };
         let is_kubelet = self.policy.reports_as_kubelet;
         let has_signal = exit.code > SIGNAL_BASE && exit.cause != InstanceExitCause::Unknown;

@@ -1,8 +1,8 @@
 //! Tests of the order of plans, of a Task's deadline, and of its containers' statuses.
 
 use k8s_openapi::api::core::v1::ContainerState;
-use runtime::StartBlocker;
-use runtime::container_spec::{
+use stoa_runtime::StartBlocker;
+use stoa_runtime::container_spec::{
     ContainerHistory, ContainerRole, ProcessRecord, RunContainer, RunContainers,
 };
 

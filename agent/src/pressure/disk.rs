@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::iter;
 
-use manifests::kinds::RemovedFilesKind;
-use runtime::disk_space::{DiskShortage, format_bytes};
+use stoa_manifests::kinds::RemovedFilesKind;
+use stoa_runtime::disk_space::{DiskShortage, format_bytes};
 
 use super::GRACE_MS;
 

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::condition::Condition;
-use manifests::resources::Milli;
-use runtime::disk_space;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::resources::Milli;
+use stoa_runtime::disk_space;
 
 use super::{LeftoverMemory, PressureResource, UsageAndRequest};
 

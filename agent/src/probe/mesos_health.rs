@@ -1,6 +1,6 @@
 //! The verdicts of a Mesos health check, from the results of its attempts.
 
-use manifests::kinds::MesosCheck;
+use stoa_manifests::kinds::MesosCheck;
 
 /// The state of one health check.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use image::fetch::address::FetchUrl;
+use stoa_image::fetch::address::FetchUrl;
 
 /// Maximum number of redirects that one probe follows.
 pub(crate) const REDIRECTS_MAX: usize = 10;

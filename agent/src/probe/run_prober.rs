@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use runtime::StopReason;
-use runtime::container_spec::{
+use stoa_runtime::StopReason;
+use stoa_runtime::container_spec::{
     ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,
 };
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! `ObservedTask`: a Task object, with the fields that the agent's decisions use.
 
-use manifests::kinds::Task;
-use manifests::lifecycle::{TaskState, is_outdated};
-use runtime::{RunId, StopReason};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::{TaskState, is_outdated};
+use stoa_runtime::{RunId, StopReason};
 
 /// One version of a task, from the watch.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,7 +1,7 @@
 //! Recovers a run's state from its files after an agent restart.
 
-use runtime::RunDiskState;
-use runtime::stop::KillStage;
+use stoa_runtime::RunDiskState;
+use stoa_runtime::stop::KillStage;
 
 use super::run::{LAUNCH_TIMEOUT_MS, RunAction, RunState};
 

@@ -4,8 +4,8 @@ mod enter;
 mod interrupted;
 mod reported;
 
-use runtime::stop::KillStage;
-use runtime::{ExitCause, Kill, RunExit, Started, StopReason};
+use stoa_runtime::stop::KillStage;
+use stoa_runtime::{ExitCause, Kill, RunExit, Started, StopReason};
 
 pub(super) use self::enter::LAUNCH_TIMEOUT_MS;
 use self::enter::{abort, fetch, force_kill, launch, terminate};

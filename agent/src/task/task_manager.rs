@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::path::PathBuf;
 
-use runtime::{ExitCause, Kill, RunDiskState, RunId, RunSpec, ShutdownSchedule, StopReason};
+use stoa_runtime::{ExitCause, Kill, RunDiskState, RunId, RunSpec, ShutdownSchedule, StopReason};
 
 use self::groups::DefaultExecutors;
 pub(crate) use self::launch_queue::LAUNCHES_MAX;

@@ -12,10 +12,10 @@ mod restored;
 
 use std::fmt::Write;
 
-use manifests::lifecycle::TaskState;
-use runtime::exit::ToleratedInterruptions;
-use runtime::stop::KillStage;
-use runtime::{
+use stoa_manifests::lifecycle::TaskState;
+use stoa_runtime::exit::ToleratedInterruptions;
+use stoa_runtime::stop::KillStage;
+use stoa_runtime::{
     DowntimeCause, Kill, RunDiskState, RunSpec, StartBlocker, StopReason, lost_exit,
     reinterpret_exit,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource};
-use runtime::isolate::expand;
+use stoa_runtime::isolate::expand;
 
 use super::VolumeConfigError;
 use super::sources::{ConfigObjectKind, ConfigSources};

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{
     ConfigMapProjection, Container, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath,
     SecretProjection, ServiceAccountTokenProjection, VolumeProjection,
 };
-use manifests::kinds::Volume;
-use runtime::container_spec::RunContainers;
+use stoa_manifests::kinds::Volume;
+use stoa_runtime::container_spec::RunContainers;
 
 use super::VolumeConfigError;
 use super::sources::{ConfigObjectKind, ConfigSources};

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use image::login::{PullSecret, PullSecretContent};
+use stoa_image::login::{PullSecret, PullSecretContent};
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
-use manifests::codec;
-use manifests::kinds::submission::SealedVariables;
-use manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
-use manifests::wire::{ConfigData, PILOT_SCRIPTS, config_key};
-use runtime::container_spec::RunContainers;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::submission::SealedVariables;
+use stoa_manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
+use stoa_manifests::wire::{ConfigData, PILOT_SCRIPTS, config_key};
+use stoa_runtime::container_spec::RunContainers;
 
 use super::VolumeConfigError;
 use super::env::{HOST_ADDRESS, RUN_ADDRESS};

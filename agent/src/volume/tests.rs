@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::ByteString;
-use manifests::wire::{ConfigData, config_key};
-use runtime::container_spec::RunContainer;
-use runtime::detect::DetectedResources;
+use stoa_manifests::wire::{ConfigData, config_key};
+use stoa_runtime::container_spec::RunContainer;
+use stoa_runtime::detect::DetectedResources;
 use serde_json::{Value, json};
 
 use super::*;

@@ -6,7 +6,7 @@ use std::fmt;
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccountTokenProjection;
-use runtime::container_spec::RunContainers;
+use stoa_runtime::container_spec::RunContainers;
 
 use super::DownwardIdentity;
 

@@ -1,7 +1,7 @@
 //! How full a volume is: the kubelet's metrics of a claim, and when it is filling up.
 
-use csi::message::{self, NodeGetVolumeStatsResponse};
-use runtime::disk_space::{DiskShortage, DiskThreshold, FilesystemStats, shortage};
+use stoa_csi::message::{self, NodeGetVolumeStatsResponse};
+use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, FilesystemStats, shortage};
 
 use crate::metrics_page::{MetricLabel, MetricsPage};
 

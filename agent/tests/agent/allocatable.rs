@@ -1,6 +1,6 @@
 //! All runs of an agent together stay within its memory and process ids.
 
-use manifests::resources::ResourceList;
+use stoa_manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
 use super::image_host::{ImageHost, pod};

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runtime::LogRotation;
-use runtime::edge::files::disk_space::measure;
+use stoa_runtime::LogRotation;
+use stoa_runtime::edge::files::disk_space::measure;
 use serde_json::{Value, json};
 
 use super::test_host::TestHost;

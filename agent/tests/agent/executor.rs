@@ -260,7 +260,7 @@ pub(crate) fn a_shutdown_reports_the_tasks_of_executors() {
     launch_executor(&host);
     launch(&host, "one");
     host.until_state("one", "Running");
-    agent::stop_tasks(host.data.path(), agent::GRACE_MAX_DEFAULT).unwrap();
+    stoa_agent::stop_tasks(host.data.path(), stoa_agent::GRACE_MAX_DEFAULT).unwrap();
     assert_eq!(host.cluster.task("host")["status"]["state"], "Killed");
     assert_eq!(host.cluster.task("one")["status"]["state"], "Failed");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use runtime::edge::process::follow;
+use stoa_runtime::edge::process::follow;
 use serde_json::json;
 
 use super::pod_host::{await_file, process};
@@ -170,7 +170,7 @@ pub(crate) fn a_mesos_task_leaves_its_supervisor_to_others_unless_it_changes_use
         host.records(name).read_claim().unwrap().unwrap()
     };
     assert!(finished_claim("own", None).is_released);
-    if runtime::edge::kernel::host::features().has_host_users() {
+    if stoa_runtime::edge::kernel::host::features().has_host_users() {
         assert!(!finished_claim("other", Some("nobody")).is_released);
     }
 }

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::process::Command;
 
 use k8s_openapi::api::core::v1::{Capabilities, Container, VolumeMount};
-use runtime::container_spec::{
+use stoa_runtime::container_spec::{
     ImageConfig, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
-use runtime::edge::files::run::RunDir;
-use runtime::isolate::plans;
-use runtime::{ExitCause, HostFeatures, RunSpec};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::isolate::plans;
+use stoa_runtime::{ExitCause, HostFeatures, RunSpec};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;

@@ -8,8 +8,8 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
-use mesos_listener::owner::ConnectionOrigin;
-use mesos_listener::{MesosRequest, MesosResponse};
+use stoa_mesos_listener::owner::ConnectionOrigin;
+use stoa_mesos_listener::{MesosRequest, MesosResponse};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -29,11 +29,11 @@ const SEND: &str = r#"send() {
 #[derive(Default)]
 struct Origins(Mutex<Vec<(String, Option<ConnectionOrigin>)>>);
 
-impl mesos_listener::Service for Origins {
+impl stoa_mesos_listener::Service for Origins {
     fn handle(self: Arc<Self>, requested: MesosRequest) -> BoxFuture<'static, MesosResponse> {
         let origin = requested.owner.map(|owner| owner.origin);
         self.0.lock().unwrap().push((requested.path, origin));
-        Box::pin(async { mesos_listener::text(http::StatusCode::OK, "ok") })
+        Box::pin(async { stoa_mesos_listener::text(http::StatusCode::OK, "ok") })
     }
 }
 
@@ -43,8 +43,8 @@ impl Origins {
         let listener = listener.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (origins, stop) = (Arc::new(Self::default()), CancellationToken::new());
-        let options = mesos_listener::Options::default();
-        runtime.spawn(mesos_listener::serve(
+        let options = stoa_mesos_listener::Options::default();
+        runtime.spawn(stoa_mesos_listener::serve(
             listener,
             options,
             origins.clone(),

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use runtime::container_spec::{
+use stoa_runtime::container_spec::{
     ContainerRole, HookAction, LifecycleHooks, PidNamespace, ProcessPlan, ProcessRecord,
     ProcessRestartPolicy,
 };
-use runtime::edge::files::run::RunDir;
-use runtime::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::process::Command;
 
-use runtime::pilot::IndexRunId;
+use stoa_runtime::pilot::IndexRunId;
 use serde_json::{Value, json};
 
 use super::supervisor::SUPERVISOR;

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use agent::{NetworkManager, NetworkOptions};
+use stoa_agent::{NetworkManager, NetworkOptions};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::ContainerPort;
-use network::edge::host::remove_all;
+use stoa_network::edge::host::remove_all;
 use nix::sched::{CloneFlags, unshare};
-use runtime::RunId;
-use runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 

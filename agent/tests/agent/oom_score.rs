@@ -23,7 +23,7 @@ pub(crate) fn can_lower() -> Result<(), String> {
 
 pub(crate) fn no_command_hook_or_probe_inherits_the_protection() {
     let before = fs::read("/proc/self/oom_score_adj").unwrap();
-    agent::protect_from_oom_killer();
+    stoa_agent::protect_from_oom_killer();
     let host = TestHost::started();
     let show = |file: &str| format!("cat /proc/self/oom_score_adj > {file}");
     let script = format!(

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use runtime::edge::files::run::RunDir;
-use runtime::edge::process::freezer::pause;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::process::freezer::pause;
 use serde_json::{Value, json};
 
 use super::test_host::TestHost;

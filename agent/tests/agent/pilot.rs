@@ -5,16 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use manifests::kinds::{PilotRange, PilotSpec};
-use runtime::container_spec::{ProcessPlan, RunContainers, RunDirectives};
-use runtime::edge::files::journal::JournalReader;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::follow;
-use runtime::exit::ToleratedInterruptions;
-use runtime::isolate::INDEX_PLACEHOLDER;
-use runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
-use runtime::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
+use stoa_manifests::kinds::{PilotRange, PilotSpec};
+use stoa_runtime::container_spec::{ProcessPlan, RunContainers, RunDirectives};
+use stoa_runtime::edge::files::journal::JournalReader;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::follow;
+use stoa_runtime::exit::ToleratedInterruptions;
+use stoa_runtime::isolate::INDEX_PLACEHOLDER;
+use stoa_runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
+use stoa_runtime::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;

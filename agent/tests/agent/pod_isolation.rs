@@ -93,7 +93,7 @@ pub(crate) fn a_pod_may_have_a_user_namespace() {
 }
 
 pub(crate) fn has_app_armor() -> Result<(), String> {
-    if !agent::host_features().app_armor {
+    if !stoa_agent::host_features().app_armor {
         return Err("this host has no AppArmor; use e2e/vm/vm.sh".to_owned());
     }
     let has_parser = |dir| std::path::Path::new(dir).join("apparmor_parser").exists();

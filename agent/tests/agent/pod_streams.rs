@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::thread;
 
-use client::channel::{ChannelFrame, PROTOCOLS, STDIN, UNVERSIONED_PROTOCOL, resize};
+use stoa_client::channel::{ChannelFrame, PROTOCOLS, STDIN, UNVERSIONED_PROTOCOL, resize};
 use serde_json::json;
 
 use super::pod_host::{exited, process};

@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use runtime::ExitCause;
-use runtime::edge::files::run::RunDir;
+use stoa_runtime::ExitCause;
+use stoa_runtime::edge::files::run::RunDir;
 use serde_json::json;
 
 use super::disk::{SmallTmpfs, fill};

@@ -127,19 +127,19 @@ pub(crate) fn an_agent_keeps_the_name_in_its_certificate() {
     let mut host = TestHost::started();
     wait::until_true("heartbeats", || host.cluster.heartbeats() > 0);
     host.stop();
-    assert_eq!(agent::joined_name(host.data.path()).as_deref(), Some("a1"));
-    let renamed = agent::Options {
+    assert_eq!(stoa_agent::joined_name(host.data.path()).as_deref(), Some("a1"));
+    let renamed = stoa_agent::Options {
         name: "a2".to_owned(),
         data_dir: host.data.path().to_path_buf(),
         servers: vec![format!("https://{}", host.cluster.address)],
         listen: "127.0.0.1:0".parse().unwrap(),
         supervisor: vec!["true".to_owned()],
-        ..agent::Options::default()
+        ..stoa_agent::Options::default()
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     // The lock of the stopped agent is released a moment later.
     wait::until(|| {
-        let refused = runtime.block_on(agent::Service::start(renamed.clone()));
+        let refused = runtime.block_on(stoa_agent::Service::start(renamed.clone()));
         let text = refused.unwrap_err().to_string();
         text.contains("agent a1: start without --name")
             .then_some(())

@@ -507,20 +507,20 @@ pub(crate) fn a_spec_change_stops_the_current_run() {
 
 pub(crate) fn two_agents_do_not_share_a_data_directory() {
     let host = TestHost::started();
-    let options = agent::Options {
+    let options = stoa_agent::Options {
         name: "a2".to_owned(),
         data_dir: host.data.path().to_path_buf(),
         servers: vec!["https://127.0.0.1:1".to_owned()],
         listen: "127.0.0.1:0".parse().unwrap(),
         supervisor: vec!["true".to_owned()],
-        ..agent::Options::default()
+        ..stoa_agent::Options::default()
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let error = runtime
-        .block_on(agent::Service::start(options))
+        .block_on(stoa_agent::Service::start(options))
         .unwrap_err();
     assert!(
-        matches!(error, agent::AgentStartError::Locked { .. }),
+        matches!(error, stoa_agent::AgentStartError::Locked { .. }),
         "{error}"
     );
 }

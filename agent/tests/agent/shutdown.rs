@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use agent::{GRACE_MAX_DEFAULT, stop_tasks};
+use stoa_agent::{GRACE_MAX_DEFAULT, stop_tasks};
 use serde_json::{Value, json};
 
 use super::pod_host::{await_file, exec, exited, logged, process};

@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus};
 
-use runtime::edge::files::run::RunDir;
-use runtime::edge::process::follow;
-use runtime::isolate::command_steps;
-use runtime::{DowntimeCause, ExitCause, IsolationStep, RunExit, RunSpec, Started, StopReason};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::process::follow;
+use stoa_runtime::isolate::command_steps;
+use stoa_runtime::{DowntimeCause, ExitCause, IsolationStep, RunExit, RunSpec, Started, StopReason};
 use tempfile::TempDir;
 
 use super::wait::{until, until_true};
@@ -36,7 +36,7 @@ impl SupervisorTestRun {
         change(&mut spec);
         fs::create_dir(root.path().join("sandbox")).unwrap();
         if spec.steps.is_empty() {
-            spec.steps = command_steps(&spec, &agent::host_features()).unwrap();
+            spec.steps = command_steps(&spec, &stoa_agent::host_features()).unwrap();
         }
         let run = Self { root };
         run.records().create(&spec).unwrap();

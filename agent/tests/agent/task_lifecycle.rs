@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use runtime::edge::files::write_atomic;
+use stoa_runtime::edge::files::write_atomic;
 use serde_json::{Value, json};
 
 use super::image_host::{extended, pod};

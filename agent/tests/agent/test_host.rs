@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{AgentRunError, Handle, Options, Service};
+use stoa_agent::{AgentRunError, Handle, Options, Service};
 use bytes::Bytes;
-use client::channel::ChannelFrame;
-use client::edge::socket;
+use stoa_client::channel::ChannelFrame;
+use stoa_client::edge::socket;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
-use runtime::edge::files::run::{RunClaim, RunDir};
+use stoa_runtime::edge::files::run::{RunClaim, RunDir};
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use tokio::net::TcpStream;

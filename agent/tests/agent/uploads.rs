@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use runtime::pilot::IndexRunId;
+use stoa_runtime::pilot::IndexRunId;
 use serde_json::{Value, json};
 
 use super::image_host::{ImageHost, extended, pod};

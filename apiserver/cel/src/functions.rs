@@ -222,7 +222,7 @@ fn timestamp<'a>(value: &Value<'a>) -> FunctionResult<'a> {
 fn duration<'a>(value: &Value<'a>) -> FunctionResult<'a> {
     let nanos = match value {
         Value::Duration(nanos) => Some(*nanos),
-        Value::String(text) => manifests::duration::parse_go_duration(text),
+        Value::String(text) => stoa_manifests::duration::parse_go_duration(text),
         Value::Int(n) => Some(*n),
         _ => return Err(Error::NoSuchOverload),
     };

@@ -11,8 +11,8 @@ use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::controller::Action;
 use kube::runtime::{Controller, watcher};
 use kube::{Api, Client, CustomResource, Resource, ResourceExt};
-use manifests::kinds::{Task, TaskSpec};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{Task, TaskSpec};
+use stoa_manifests::lifecycle::TaskState;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

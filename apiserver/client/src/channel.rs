@@ -8,7 +8,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::{Value, json};
 
 /// Supported subprotocols, in order of preference.

@@ -3,8 +3,8 @@
 use std::error::Error;
 
 use kube::core::response::StatusCause;
-use manifests::codec;
-use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
+use stoa_manifests::codec;
+use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::Value;
 
 use crate::clock::{causes, explain_validity_error};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::selector::{LabelOperator, matches_labels};
+use stoa_manifests::selector::{LabelOperator, matches_labels};
 
 /// What the objects of one index entry have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,7 +191,7 @@ impl<K: Ord + Clone> SelectorIndex<K> {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
-    use manifests::selector::selector_of;
+    use stoa_manifests::selector::selector_of;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
     use proptest::sample::select;

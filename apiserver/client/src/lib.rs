@@ -1,9 +1,9 @@
 //! What a client of Stoa needs beyond `kube`: transactions that are safe to retry, backoff and rate limits.
 //!
 //! ```no_run
-//! use client::transaction::PATH;
-//! use client::{Backoff, TransactionOutcome, submit};
-//! use manifests::bundle::{Transaction, TransactionOperation};
+//! use stoa_client::transaction::PATH;
+//! use stoa_client::{Backoff, TransactionOutcome, submit};
+//! use stoa_manifests::bundle::{Transaction, TransactionOperation};
 //!
 //! /// Applies all the operations or none, and retries until the outcome is known.
 //! async fn apply(client: &kube::Client, operations: Vec<TransactionOperation>) {

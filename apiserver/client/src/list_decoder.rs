@@ -4,7 +4,7 @@
 //! common text is many times faster than decoding it.
 
 use bytes::Bytes;
-use manifests::codec::{self, JsonFields};
+use stoa_manifests::codec::{self, JsonFields};
 use serde::de::DeserializeOwned;
 use serde_json::Result;
 

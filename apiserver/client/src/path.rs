@@ -1,7 +1,7 @@
 //! Names as segments of an API path.
 
 use kube::core::Status;
-use manifests::names;
+use stoa_manifests::names;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Percent-encodes a name for use as one segment of a path. Unencoded, `a?b` would address `a`.

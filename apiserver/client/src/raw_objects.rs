@@ -7,7 +7,7 @@ use std::io::BufRead;
 
 use bytes::Bytes;
 use kube::core::{ListMeta, Status};
-use manifests::codec::{self, JsonFields};
+use stoa_manifests::codec::{self, JsonFields};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

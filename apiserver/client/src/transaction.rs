@@ -7,8 +7,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use manifests::bundle::TransactionResult;
-use manifests::codec::{self, JsonFields, JsonItems};
+use stoa_manifests::bundle::TransactionResult;
+use stoa_manifests::codec::{self, JsonFields, JsonItems};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

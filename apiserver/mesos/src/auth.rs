@@ -20,7 +20,7 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode, header};
 use jiff::Timestamp;
 use kube::Client;
-use mesos_listener::{LocalTrustPolicy, MesosRequest, MesosResponse, text};
+use stoa_mesos_listener::{LocalTrustPolicy, MesosRequest, MesosResponse, text};
 
 pub use self::caller::MesosCaller;
 use self::credentials::Credentials;

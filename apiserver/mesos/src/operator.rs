@@ -54,7 +54,7 @@ mod totals;
 #[cfg(test)]
 mod tests;
 
-use mesos_listener::{MesosRequest, MesosResponse};
+use stoa_mesos_listener::{MesosRequest, MesosResponse};
 
 pub(crate) use agent_reservations::visible_resources;
 pub(crate) use browser::check_cross_site;

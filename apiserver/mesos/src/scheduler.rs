@@ -20,7 +20,7 @@ pub(crate) mod session;
 pub(crate) mod submission;
 
 /// Returns the resourceVersion of a task. No acknowledged revision covers a task without one.
-pub(crate) fn revision_of(task: &manifests::kinds::Task) -> u64 {
+pub(crate) fn revision_of(task: &stoa_manifests::kinds::Task) -> u64 {
     let version = task.metadata.resource_version.as_deref();
     version
         .and_then(|text| text.parse().ok())

@@ -9,7 +9,7 @@ pub(crate) mod layout;
 pub(crate) mod log;
 pub(crate) mod state;
 
-use manifests::bundle::TransactionOperation;
+use stoa_manifests::bundle::TransactionOperation;
 use serde::{Deserialize, Serialize};
 
 /// Size limit of a variable or a log entry. In base64 it must fit a store transaction.

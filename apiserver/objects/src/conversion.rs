@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use manifests::codec;
-use manifests::names;
+use stoa_manifests::codec;
+use stoa_manifests::names;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 

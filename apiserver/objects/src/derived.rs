@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use store::{KvItem, Revision, StoreView};
+use stoa_store::{KvItem, Revision, StoreView};
 
 /// The key and revision of a stored object, which identify its content.
 pub type KeyRevision = (Bytes, Revision);

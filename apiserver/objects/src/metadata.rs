@@ -1,9 +1,9 @@
 //! ObjectMeta: decoding, validation, and the fields that only the server writes.
 
 use jiff::Timestamp;
-use manifests::names;
-use manifests::schema::FieldErrorReason;
-use manifests::value_budget::PROBLEMS_MAX;
+use stoa_manifests::names;
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_manifests::value_budget::PROBLEMS_MAX;
 use serde_json::{Map, Value, json};
 
 use crate::status::{StatusCause, StatusError};

@@ -15,12 +15,12 @@ mod sorted;
 mod text;
 
 use bytes::Bytes;
-use manifests::codec;
-use manifests::kinds::{API_VERSION, Task};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{API_VERSION, Task};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use store::KvItem;
+use stoa_store::KvItem;
 
 use self::sorted::write_sorted;
 pub use self::text::{FieldNames, ObjectText};

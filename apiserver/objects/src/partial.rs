@@ -3,8 +3,8 @@
 //! The server reads objects before it has validated them. A field of the wrong type therefore counts
 //! as absent, and does not hide the others. Fields that the struct lacks are skipped without being read.
 
-use manifests::codec;
-pub use manifests::codec::or_default;
+use stoa_manifests::codec;
+pub use stoa_manifests::codec::or_default;
 use serde::Deserialize;
 use serde_json::Value;
 

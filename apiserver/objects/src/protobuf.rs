@@ -9,10 +9,10 @@ mod message;
 pub mod omitempty;
 pub(crate) mod tables;
 
-use manifests::value_budget::{self, BATCH_VALUES_MAX, MAP_VALUES, VALUES_MAX, ValueBudget};
-use proto_codec::cursor::{ProtoFieldReader, ProtoWireValue};
-use proto_codec::error::ProtoDecodeError;
-use proto_codec::read::{self, ProtoDecodeRules, text};
+use stoa_manifests::value_budget::{self, BATCH_VALUES_MAX, MAP_VALUES, VALUES_MAX, ValueBudget};
+use stoa_proto_codec::cursor::{ProtoFieldReader, ProtoWireValue};
+use stoa_proto_codec::error::ProtoDecodeError;
+use stoa_proto_codec::read::{self, ProtoDecodeRules, text};
 use serde_json::{Map, Value};
 
 use crate::object::{DEPTH_MAX, depth};

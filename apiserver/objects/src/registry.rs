@@ -16,7 +16,7 @@ pub(crate) mod lazy_schema;
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::Resource;
-use manifests::jsonpath::JsonPathExpr;
+use stoa_manifests::jsonpath::JsonPathExpr;
 use serde_json::Value;
 
 use crate::managed::lists::MergeRules;

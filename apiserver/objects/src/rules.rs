@@ -7,7 +7,7 @@ mod evaluate;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cel::CostBudget;
+use stoa_cel::CostBudget;
 use serde_json::Value as Json;
 
 use crate::status::StatusCause;

@@ -7,9 +7,9 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use crate::derived::{Derive, KeyRevision};
 use crate::keys;
@@ -35,7 +35,7 @@ impl Derive for ResourceRegistry {
     fn whole(definitions: &[(KeyRevision, Arc<ServedVersions>)]) -> Self {
         let versions = definitions.iter().flat_map(|(_, versions)| &**versions);
         let stored: ServedVersions = versions.cloned().collect();
-        let is_ours = |it: &ResourceDescriptor| it.group == manifests::kinds::GROUP;
+        let is_ours = |it: &ResourceDescriptor| it.group == stoa_manifests::kinds::GROUP;
         let present = stored.iter().filter(|it| is_ours(it));
         let present: BTreeSet<&str> = present.map(|it| it.plural.as_str()).collect();
         // Stoa's own kinds are served even before their CRDs are stored.
@@ -69,7 +69,7 @@ pub fn stoa_kinds() -> &'static [Arc<ResourceDescriptor>] {
     static STOA_KINDS: OnceLock<ServedVersions> = OnceLock::new();
     STOA_KINDS.get_or_init(|| {
         let parse = |text| codec::from_str::<Value>(text).expect("a definition is JSON");
-        let values = manifests::kinds::definition_texts().map(parse);
+        let values = stoa_manifests::kinds::definition_texts().map(parse);
         values.flat_map(|value| describe(&value, None)).collect()
     })
 }

@@ -9,7 +9,7 @@ mod failures;
 mod admission;
 
 use serde_json::{Map, Value, json};
-use store::TxnError;
+use stoa_store::TxnError;
 
 pub use cause::{GroupResource, StatusCause};
 
@@ -259,7 +259,7 @@ pub fn deleted(gr: &GroupResource, name: &str, uid: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use manifests::schema::FieldErrorReason;
+    use stoa_manifests::schema::FieldErrorReason;
 
     use super::*;
 

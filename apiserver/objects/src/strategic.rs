@@ -10,7 +10,7 @@ pub mod three_way;
 
 use std::cell::{Cell, RefCell};
 
-use manifests::schema::PATH_NAME_CHARS_MAX;
+use stoa_manifests::schema::PATH_NAME_CHARS_MAX;
 use serde_json::{Map, Value};
 
 use crate::managed::lists::ListMergeType;

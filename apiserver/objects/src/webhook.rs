@@ -2,8 +2,8 @@
 
 use http::Uri;
 use k8s_openapi::api::admissionregistration::v1::ServiceReference;
-use manifests::codec;
-use manifests::names;
+use stoa_manifests::codec;
+use stoa_manifests::names;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::Value;

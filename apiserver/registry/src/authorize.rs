@@ -6,16 +6,16 @@ mod paths;
 
 use std::sync::Arc;
 
-use manifests::csi::ACTING_AGENT_FIELD;
-use manifests::kinds::agent::LEASE_NAMESPACE;
-use objects::derived::Derived;
-use objects::status::{GroupResource, StatusError};
-use objects::user::{
+use stoa_manifests::csi::ACTING_AGENT_FIELD;
+use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
+use stoa_objects::derived::Derived;
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::user::{
     AGENTS, ANONYMOUS, AUTHENTICATED, CONTROLLERS, JOINERS, MASTERS, RequestAttributes, SERVERS,
     UNAUTHENTICATED, User,
 };
 use serde_json::Value;
-use store::StoreView;
+use stoa_store::StoreView;
 
 pub use self::paths::{DISCOVERY_PATHS, ISSUER_PATHS};
 use self::paths::{PRIVILEGED_PATHS, first_segment, is_discovery, is_public};
@@ -442,7 +442,7 @@ fn forbidden_error(user: &User, request: &RequestAttributes, note: &str) -> Stat
 /// accept, or `None` for any other request.
 fn choice_as_accept(request: &RequestAttributes) -> Option<RequestAttributes> {
     let target = (&*request.group, &*request.resource, &*request.subresource);
-    (target == (manifests::kinds::GROUP, "tasks", "choice")).then(|| RequestAttributes {
+    (target == (stoa_manifests::kinds::GROUP, "tasks", "choice")).then(|| RequestAttributes {
         resource: "offers".to_owned(),
         subresource: "accept".to_owned(),
         name: String::new(),

@@ -9,10 +9,10 @@ use std::ops::Deref;
 use std::sync::OnceLock;
 
 use k8s_openapi::Resource;
-use manifests::codec;
-use manifests::kinds::{TaskSpec, TaskStatus};
-use objects::metadata;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{TaskSpec, TaskStatus};
+use stoa_objects::metadata;
+use stoa_objects::status::StatusError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

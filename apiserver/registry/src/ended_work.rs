@@ -1,7 +1,7 @@
 //! Whether work of any kind has ended.
 
-use manifests::kinds::{GROUP, Task};
-use manifests::{codec, lifecycle};
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_manifests::{codec, lifecycle};
 use serde_json::Value;
 
 /// `resource` is a group and a plural. Returns `None` for what does not run to completion.

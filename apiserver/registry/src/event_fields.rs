@@ -1,6 +1,6 @@
 //! The fields of a stored Event that the server reads.
 
-use objects::{partial, partial_structs};
+use stoa_objects::{partial, partial_structs};
 
 partial_structs! {
     pub struct EventFields<'a> {

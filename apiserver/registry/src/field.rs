@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -242,7 +242,7 @@ impl JsonPath {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::Task;
+    use stoa_manifests::kinds::Task;
 
     use super::*;
 

@@ -64,7 +64,7 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use manifests::validate::causes::{self, FieldCauses};
+use stoa_manifests::validate::causes::{self, FieldCauses};
 
 use self::typed::{KindStrategy, STATUS};
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::accept::{AcceptRefusal, LaunchRefusal, LaunchReview, RefusalCause};
-use manifests::kinds::GROUP;
-use objects::status::{GroupResource, StatusCause, StatusError};
+use stoa_manifests::accept::{AcceptRefusal, LaunchRefusal, LaunchReview, RefusalCause};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::status::{GroupResource, StatusCause, StatusError};
 
 /// What a plan launches.
 #[derive(Debug, Default)]

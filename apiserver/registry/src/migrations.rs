@@ -31,9 +31,9 @@ mod testing;
 mod tests;
 
 use bytes::Bytes;
-use manifests::data_version::DataVersion;
-use objects::status::StatusError;
-use store::StoreView;
+use stoa_manifests::data_version::DataVersion;
+use stoa_objects::status::StatusError;
+use stoa_store::StoreView;
 
 use crate::data_version::VersionRecord;
 use crate::staged_txn::StagedTxn;
@@ -113,7 +113,7 @@ pub fn current_record() -> VersionRecord {
 
 /// Returns the keys of all objects of a resource.
 fn keys_of(view: &StoreView, group: &str, plural: &str) -> Vec<Bytes> {
-    let prefix = objects::keys::resource_prefix(group, plural);
+    let prefix = stoa_objects::keys::resource_prefix(group, plural);
     view.keys(&prefix).map(|(key, _)| key).collect()
 }
 

@@ -72,9 +72,9 @@ pub(crate) mod variables;
 
 pub(crate) mod workload;
 
-use manifests::data_version::DataVersion;
-use objects::status::StatusError;
-use objects::user::AGENTS;
+use stoa_manifests::data_version::DataVersion;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::AGENTS;
 use serde_json::Value;
 
 use crate::data_version::stored_version;

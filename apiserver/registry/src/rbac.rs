@@ -17,7 +17,7 @@ pub(crate) mod grants;
 mod granted;
 
 pub use grants::RbacIndex;
-pub use objects::registry::builtin::rbac::GROUP;
+pub use stoa_objects::registry::builtin::rbac::GROUP;
 pub use rule::PolicyRule;
 
 /// Prefix of service accounts' user names.
@@ -33,7 +33,7 @@ pub(crate) fn service_account(namespace: &str, name: &str) -> String {
 #[must_use]
 pub fn as_service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
-    let legal = manifests::names::dns_label(namespace).is_none()
-        && manifests::names::dns_subdomain(name).is_none();
+    let legal = stoa_manifests::names::dns_label(namespace).is_none()
+        && stoa_manifests::names::dns_subdomain(name).is_none();
     legal.then_some((namespace, name))
 }

@@ -59,8 +59,8 @@ pub struct ServiceRanges {
 
 impl ServiceRanges {
     /// Returns the ranges that a view of the store has.
-    pub fn stored(view: &store::StoreView) -> Option<Self> {
-        objects::object::decode_as(&view.get(&objects::keys::service_ranges())?.value)
+    pub fn stored(view: &stoa_store::StoreView) -> Option<Self> {
+        stoa_objects::object::decode_as(&view.get(&stoa_objects::keys::service_ranges())?.value)
     }
 }
 

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use manifests::codec;
-use manifests::value_budget;
-use objects::object::{self, ResponseObject};
-use objects::status::StatusError;
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::value_budget;
+use stoa_objects::object::{self, ResponseObject};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use store::{KvItem, StoreView};
+use stoa_store::{KvItem, StoreView};
 
 pub use self::commit::PreparedCommit;
 use crate::draft::DecodedForms;
@@ -290,7 +290,7 @@ impl StagedTxn {
     /// Guards the commit by the allocator that has allowed the launches, because the next one does not know
     /// of them. Within an epoch, it starts by writing its Lease.
     pub fn require_allocator(&mut self, epoch: u64) {
-        let (namespace, name) = manifests::wire::CONTROLLERS_LEASE;
+        let (namespace, name) = stoa_manifests::wire::CONTROLLERS_LEASE;
         self.touch(&keys::object(
             "coordination.k8s.io",
             "leases",

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
 use jiff::Timestamp;
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::served;
-use objects::status::{StatusCause, StatusError};
-use objects::user::User;
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::served;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::user::User;
 use serde_json::Value;
 
 use crate::authorize::Authorizer;

@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
-use store::{KeyChange, KvItem, ReplicatedStore, StoreView};
+use stoa_store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 
-use objects::keys;
-use objects::status::StatusError;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 use ring::KeyRing;
 use roots::RootKeys;
 use seal::{DataKey, SECRET_BYTES};

@@ -58,11 +58,11 @@ pub(crate) mod redact;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::body::BodyMediaType;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use crate::plugins::{author, workload};
 use crate::staged_txn::StagedTxn;

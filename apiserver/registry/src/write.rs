@@ -6,15 +6,15 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Pod};
-use manifests::accept::GangId;
-use manifests::kinds::{GROUP, RunTerms};
-use objects::body::{BodyMediaType, ParsedBody, deserialize};
-use objects::managed::field_manager::FieldManager;
-use objects::params::{FieldValidation, Params, unknown_propagation};
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::status::StatusError;
-use objects::user::{AGENTS, RequestAttributes, User};
-use objects::{keys, metadata, partial};
+use stoa_manifests::accept::GangId;
+use stoa_manifests::kinds::{GROUP, RunTerms};
+use stoa_objects::body::{BodyMediaType, ParsedBody, deserialize};
+use stoa_objects::managed::field_manager::FieldManager;
+use stoa_objects::params::{FieldValidation, Params, unknown_propagation};
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, RequestAttributes, User};
+use stoa_objects::{keys, metadata, partial};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -384,10 +384,10 @@ pub struct Options {
     pub grace_period_seconds: Option<i64>,
     /// `["All"]`.
     pub dry_run: Option<Vec<String>>,
-    /// See [`manifests::wire::DELETING_CONTROLLER`]. It counts only in the controllers' requests.
+    /// See [`stoa_manifests::wire::DELETING_CONTROLLER`]. It counts only in the controllers' requests.
     #[serde(skip_serializing)]
     pub controller: Option<String>,
-    /// See [`manifests::wire::KEEP_ROWS`]. Only the controllers may set it.
+    /// See [`stoa_manifests::wire::KEEP_ROWS`]. Only the controllers may set it.
     #[serde(skip_serializing)]
     pub keep_rows: bool,
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use manifests::codec;
-use manifests::value_budget::{VALUES_MAX, check_json};
-use objects::user::{RequestAttributes, User};
+use stoa_manifests::codec;
+use stoa_manifests::value_budget::{VALUES_MAX, check_json};
+use stoa_objects::user::{RequestAttributes, User};
 use serde_json::{Map, Value, json};
 
 use super::json::{AuditEventJson, AuditStatusJson, AuditUserJson};

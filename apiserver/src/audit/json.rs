@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use objects::user::{RequestAttributes, User};
+use stoa_objects::user::{RequestAttributes, User};
 use serde::Serialize;
 use serde_json::{Map, Value};
 

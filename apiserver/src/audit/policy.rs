@@ -1,6 +1,6 @@
 //! The audit policy: the first rule that matches a request determines its record.
 
-use objects::user::{AGENTS, CONTROLLERS, RequestAttributes, SERVERS, User};
+use stoa_objects::user::{AGENTS, CONTROLLERS, RequestAttributes, SERVERS, User};
 use serde::Deserialize;
 
 /// How much of a request is recorded.
@@ -294,7 +294,7 @@ fn list_matches(words: &[String], word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::user::MASTERS;
+    use stoa_objects::user::MASTERS;
 
     fn attributes(verb: &str, resource: &str) -> RequestAttributes {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));

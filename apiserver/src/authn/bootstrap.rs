@@ -5,8 +5,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::user::User;
-use objects::{keys, metadata};
+use stoa_objects::user::User;
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{AUTHENTICATED, VerifiedToken, constant_time_eq};

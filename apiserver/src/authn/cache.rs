@@ -69,7 +69,7 @@ impl TokenCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::user::User;
+    use stoa_objects::user::User;
 
     fn verified(expires_s: u64) -> VerifiedToken {
         VerifiedToken {

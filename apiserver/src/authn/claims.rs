@@ -1,8 +1,8 @@
 //! The claims of a service account's token, as in pkg/serviceaccount/claims.go.
 
 use bytes::Bytes;
-use objects::keys;
-use objects::user::User;
+use stoa_objects::keys;
+use stoa_objects::user::User;
 use serde::{Deserialize, Serialize};
 
 /// Prefix of every service account's user name.

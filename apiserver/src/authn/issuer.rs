@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
-use objects::metadata;
-use registry::kinds::secret::token::contains_token;
+use stoa_objects::metadata;
+use stoa_registry::kinds::secret::token::contains_token;
 use serde_json::{Value, json};
 
 use super::claims::{TokenClaims, TokenObjects, user_name};
@@ -260,7 +260,7 @@ impl Issuer {
 mod tests {
     use super::super::claims::TokenObjectRef;
     use super::*;
-    use registry::kinds::secret::token::store_token;
+    use stoa_registry::kinds::secret::token::store_token;
 
     const NOW_S: u64 = 1_800_000_000;
 

@@ -1,9 +1,9 @@
 //! TokenRequest of authentication.k8s.io/v1: its fields and their checks. Limits and texts are
 //! those of pkg/apis/authentication/validation and of the storage of `serviceaccounts/token`.
 
-use manifests::schema::FieldErrorReason;
-use objects::body::deserialize;
-use objects::status::{GroupResource, StatusCause, StatusError};
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_objects::body::deserialize;
+use stoa_objects::status::{GroupResource, StatusCause, StatusError};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use manifests::kinds::GROUP;
-use manifests::kinds::recovery::{RecoveryState, unix_ms};
-use objects::derived::{Derive, KeyRevision};
-use objects::status::StatusError;
-use objects::{keys, object};
-use store::KvItem;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::recovery::{RecoveryState, unix_ms};
+use stoa_objects::derived::{Derive, KeyRevision};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_store::KvItem;
 
 /// What the RecoveryState says of credentials. Times are Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

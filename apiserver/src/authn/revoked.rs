@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use manifests::kinds::GROUP;
-use objects::derived::{Derive, KeyRevision};
-use objects::{keys, metadata, object};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::derived::{Derive, KeyRevision};
+use stoa_objects::{keys, metadata, object};
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::ISSUE_SKEW_S;
 use crate::pki::normalize_serial;

@@ -11,12 +11,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::codec;
-use objects::status::StatusError;
-use registry::vault::seal::DataKey;
+use stoa_manifests::codec;
+use stoa_objects::status::StatusError;
+use stoa_registry::vault::seal::DataKey;
 use ring::digest;
 use serde::{Deserialize, Serialize};
-use store::StoreView;
+use stoa_store::StoreView;
 
 use crate::impersonation::Impersonation;
 use crate::pki::CertIdentity;
@@ -280,6 +280,6 @@ mod tests {
         let session = ConsoleSession::new(stage, ("a/b/c", Some("bob")), (0, None), 7);
         assert_eq!((session.owner(), &*session.user), ("a/b/c", "bob"));
         assert!(session.name.starts_with(&owner_prefix("a/b/c")));
-        assert_eq!(objects::keys::parse(&stage.key(&session.name)), None);
+        assert_eq!(stoa_objects::keys::parse(&stage.key(&session.name)), None);
     }
 }

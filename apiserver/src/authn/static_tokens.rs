@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use objects::user::User;
+use stoa_objects::user::User;
 use ring::digest;
 
 use super::AUTHENTICATED;
@@ -45,7 +45,7 @@ impl StaticTokens {
     /// # Errors
     /// The first malformed line.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, TokenFileError> {
-        let text = manifests::decode::to_text(bytes);
+        let text = stoa_manifests::decode::to_text(bytes);
         Self::parse(&text.map_err(|problem| TokenFileError::Encoding(problem.line))?)
     }
 
@@ -78,7 +78,7 @@ impl StaticTokens {
     /// Keeps the tokens whose lines a malformed file still has. It adds none, because a line may be cut
     /// short, or have its columns in another order.
     pub(crate) fn retain_listed(&mut self, bytes: &[u8]) {
-        let text = manifests::decode::to_utf8(bytes);
+        let text = stoa_manifests::decode::to_utf8(bytes);
         let text = String::from_utf8_lossy(&text);
         let valid = text.lines().filter_map(|line| Self::parse(line).ok());
         let listed: HashMap<_, _> = valid.flat_map(|table| table.lines).collect();

@@ -7,16 +7,16 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::codec;
-use manifests::kinds::{GROUP, VolumeObject};
-use manifests::storage::VOLUME_NAMESPACE;
-use objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
-use objects::{keys, metadata, object};
-use registry::ended_work::has_finished;
-use registry::uploads;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, VolumeObject};
+use stoa_manifests::storage::VOLUME_NAMESPACE;
+use stoa_objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::ended_work::has_finished;
+use stoa_registry::uploads;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::SnapshotError;
 

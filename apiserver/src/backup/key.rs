@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use manifests::codec;
-use registry::vault::roots::{RootKeys, with_lines};
-use registry::vault::seal::{DataKey, SECRET_BYTES};
+use stoa_manifests::codec;
+use stoa_registry::vault::roots::{RootKeys, with_lines};
+use stoa_registry::vault::seal::{DataKey, SECRET_BYTES};
 use serde::{Deserialize, Serialize};
 
 use super::SnapshotError;
@@ -70,7 +70,7 @@ impl BackupKey {
 
     pub(crate) fn read(path: &Path) -> Result<Self, SnapshotError> {
         let bytes = std::fs::read(path).map_err(SnapshotError::io(path))?;
-        Self::parse(&String::from_utf8_lossy(&manifests::decode::to_utf8(
+        Self::parse(&String::from_utf8_lossy(&stoa_manifests::decode::to_utf8(
             &bytes,
         )))
         .ok_or_else(|| SnapshotError::NotAKey(path.to_owned()))

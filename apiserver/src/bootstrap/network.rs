@@ -11,20 +11,20 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IngressClass, ServiceCIDR};
-use manifests::kinds::ingress_parameters::{DEFAULT_PARAMETERS, IngressIdentity};
-use manifests::kinds::{API_VERSION, GROUP};
-use objects::status::StatusError;
-use objects::{keys, metadata};
-use registry::draft;
-use registry::ids::IdSequence;
-use registry::kinds::network::claims;
-use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
-use registry::kinds::network::ingress::{BUILT_IN_CLASS, DEFAULT_ANNOTATION};
-use registry::kinds::network::service::normalize;
-use registry::plugins::service::allocation;
-use registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
+use stoa_manifests::kinds::ingress_parameters::{DEFAULT_PARAMETERS, IngressIdentity};
+use stoa_manifests::kinds::{API_VERSION, GROUP};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
+use stoa_registry::draft;
+use stoa_registry::ids::IdSequence;
+use stoa_registry::kinds::network::claims;
+use stoa_registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
+use stoa_registry::kinds::network::ingress::{BUILT_IN_CLASS, DEFAULT_ANNOTATION};
+use stoa_registry::kinds::network::service::normalize;
+use stoa_registry::plugins::service::allocation;
+use stoa_registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
 use serde_json::{Value, json};
 
 use crate::engine::write::WriteRequest;
@@ -116,7 +116,7 @@ impl<'a> NetworkObjects<'a> {
         {
             let class = json!({
                 "metadata": {"annotations": {DEFAULT_ANNOTATION: "true"}, "generation": 1},
-                "spec": {"controller": manifests::wire::BUILTIN_INGRESS_CONTROLLER},
+                "spec": {"controller": stoa_manifests::wire::BUILTIN_INGRESS_CONTROLLER},
             });
             self.put::<IngressClass>(None, BUILT_IN_CLASS, class);
             self.ensure_ingress_parameters();

@@ -2,16 +2,16 @@
 
 mod extensions;
 
-use manifests::kinds::StoaKindInfo;
-use objects::registry::builtin::pod::METRICS_GROUP;
-use objects::task_subresources::SESSION_SUBRESOURCES;
-use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
-use registry::authorize::DISCOVERY_PATHS;
-use registry::authorize::ISSUER_PATHS;
-use registry::plugins::host_permissions::{
+use stoa_manifests::kinds::StoaKindInfo;
+use stoa_objects::registry::builtin::pod::METRICS_GROUP;
+use stoa_objects::task_subresources::SESSION_SUBRESOURCES;
+use stoa_objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
+use stoa_registry::authorize::DISCOVERY_PATHS;
+use stoa_registry::authorize::ISSUER_PATHS;
+use stoa_registry::plugins::host_permissions::{
     AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED,
 };
-use registry::rbac::GROUP;
+use stoa_registry::rbac::GROUP;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -295,7 +295,7 @@ fn editable_resources() -> Vec<String> {
 
 /// The table rows of Stoa's namespaced kinds, each with its plural.
 fn namespaced_kinds() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
-    let descriptors = objects::served::stoa_kinds().iter();
+    let descriptors = stoa_objects::served::stoa_kinds().iter();
     descriptors
         // A PeerSet shows which Pods of other namespaces have some labels.
         .filter(|it| it.namespaced && it.kind != "PeerSet")

@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER};
-use objects::{keys, metadata};
-use registry::ids::IdSequence;
-use registry::kinds::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
-use registry::staged_txn::StagedTxn;
+use stoa_manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER};
+use stoa_objects::{keys, metadata};
+use stoa_registry::ids::IdSequence;
+use stoa_registry::kinds::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
+use stoa_registry::staged_txn::StagedTxn;
 use serde_json::json;
 
 /// Plans the class together with the record that it was created, unless that record exists.

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::codec;
-use manifests::condition::{self, Condition};
-use manifests::kinds::GROUP;
-use objects::keys;
-use objects::status::StatusError;
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
+use stoa_manifests::codec;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
 use serde_json::{Value, json};
 
 use super::context::ApiContext;

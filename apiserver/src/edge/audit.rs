@@ -17,9 +17,9 @@ use http::HeaderValue;
 use http::request::Parts;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
-use objects::object::ResponseObject;
-use objects::user::{RequestAttributes, User};
-use objects::{keys, metadata};
+use stoa_objects::object::ResponseObject;
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_objects::{keys, metadata};
 use tokio::sync::{mpsc, oneshot};
 
 use super::transport::{request_info, response};

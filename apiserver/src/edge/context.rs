@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::rate_limit::TokenRate;
+use stoa_client::rate_limit::TokenRate;
 use futures::FutureExt;
-use manifests::codec;
-use manifests::wire::HeartbeatAges;
-use objects::derived::Derived;
-use objects::status::StatusError;
-use objects::user::User;
-use registry::uploads::UploadIndex;
-use store::{LeaderHandler, ReplicatedStore};
+use stoa_manifests::codec;
+use stoa_manifests::wire::HeartbeatAges;
+use stoa_objects::derived::Derived;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::uploads::UploadIndex;
+use stoa_store::{LeaderHandler, ReplicatedStore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

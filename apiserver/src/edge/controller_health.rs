@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use log_throttle::LogThrottle;
-use store::{ControllerState, ReplicatedStore};
+use stoa_log_throttle::LogThrottle;
+use stoa_store::{ControllerState, ReplicatedStore};
 use tokio::time::Instant;
 
 use crate::controller_progress::{ControllerProgress, ControllerStall};

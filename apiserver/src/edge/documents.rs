@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
-use objects::openapi::{self, OpenApiDocument};
-use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
-use objects::{discovery, order};
+use stoa_objects::openapi::{self, OpenApiDocument};
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::status::StatusError;
+use stoa_objects::{discovery, order};
 use tokio::task::spawn_blocking;
 
 /// A document that is built on first use, once for all who await a clone. It has megabytes, so neither
@@ -74,7 +74,7 @@ fn lazy<T: Clone + Send + 'static>(
 mod tests {
     use std::time::Duration;
 
-    use objects::registry::ResourceDescriptor;
+    use stoa_objects::registry::ResourceDescriptor;
 
     use super::*;
 

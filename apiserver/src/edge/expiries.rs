@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use client::clock::Validity;
-use manifests::client_load::ServerWarning;
+use stoa_client::clock::Validity;
+use stoa_manifests::client_load::ServerWarning;
 use tokio::time::Instant;
 
 use super::context::ApiContext;

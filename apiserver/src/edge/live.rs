@@ -13,8 +13,8 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use manifests::kinds::GROUP;
-use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState};
-use manifests::wire::ServerOutage;
-use objects::{keys, object};
-use store::ReplicatedStore;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState};
+use stoa_manifests::wire::ServerOutage;
+use stoa_objects::{keys, object};
+use stoa_store::ReplicatedStore;
 
 use crate::ambient;
 use crate::leader_contact::LeaderContact;

@@ -11,8 +11,8 @@ use axum::response::Response;
 use futures::FutureExt;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
-use objects::status::{GroupResource, StatusError};
-use objects::user::{AGENTS, User};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::user::{AGENTS, User};
 use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
@@ -112,7 +112,7 @@ impl ApiHandler {
     }
 
     /// Returns the authorizer for this replica's current state.
-    pub(crate) fn authorizer(&self) -> registry::authorize::Authorizer {
+    pub(crate) fn authorizer(&self) -> stoa_registry::authorize::Authorizer {
         self.0.engine.authorizer()
     }
 

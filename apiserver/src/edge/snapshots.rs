@@ -112,10 +112,10 @@ async fn save_periodically(
             }
             Err(error) => {
                 tracing::warn!(
-                    error = client::error_chain(&error),
+                    error = stoa_client::error_chain(&error),
                     "cannot save a snapshot"
                 );
-                progress.record_failure(client::error_chain(&error));
+                progress.record_failure(stoa_client::error_chain(&error));
                 interval.min(RETRY_BACKOFF)
             }
         };

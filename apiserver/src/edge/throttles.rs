@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use manifests::kinds::{GROUP, Throttle, ThrottleSpec};
-use objects::derived::{Derive, KeyRevision};
-use objects::user::User;
-use objects::{keys, object};
-use registry::authorize::{Authorizer, is_superuser};
-use store::KvItem;
+use stoa_manifests::kinds::{GROUP, Throttle, ThrottleSpec};
+use stoa_objects::derived::{Derive, KeyRevision};
+use stoa_objects::user::User;
+use stoa_objects::{keys, object};
+use stoa_registry::authorize::{Authorizer, is_superuser};
+use stoa_store::KvItem;
 
 use super::context::ApiContext;
 

@@ -8,9 +8,9 @@ mod metered;
 use std::path::Path;
 use std::sync::Arc;
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use usage_history::{UsageHistory, UsageInterval, UsageQuery, UsageWorker};
+use stoa_usage_history::{UsageHistory, UsageInterval, UsageQuery, UsageWorker};
 
 pub(crate) use collector::spawn_collector;
 pub(crate) use metered::namespace_uid;
@@ -33,7 +33,7 @@ pub(crate) struct UsageHistoryHandle {
 
 impl UsageHistoryHandle {
     pub(crate) fn start(server: &str, directory: &Path, bytes_max: u64) -> std::io::Result<Self> {
-        let options = usage_history::Options::new(directory.to_owned(), bytes_max);
+        let options = stoa_usage_history::Options::new(directory.to_owned(), bytes_max);
         let (jobs, mut receiver) = mpsc::channel::<UsageJob>(JOBS_MAX);
         let thread = std::thread::Builder::new().name("usage-history".to_owned());
         thread.spawn(move || {

@@ -12,11 +12,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition,
 };
-use objects::user::User;
-use objects::webhook::WebhookService;
-use objects::{keys, object};
+use stoa_objects::user::User;
+use stoa_objects::webhook::WebhookService;
+use stoa_objects::{keys, object};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use store::{KvItem, StoreView};
+use stoa_store::{KvItem, StoreView};
 use tokio::time::timeout;
 
 use super::ApiEngine;
@@ -167,13 +167,13 @@ impl ApiEngine {
             let request = Request::get(&path)
                 .body(Full::default())
                 .map_err(|error| error.to_string())?;
-            let user = User::new("system:kube-aggregator", objects::user::MASTERS);
+            let user = User::new("system:kube-aggregator", stoa_objects::user::MASTERS);
             let body = read_body(
                 self.send_to_extension((server, cas), &user, request)
                     .await?,
             )
             .await?;
-            manifests::codec::from_slice(&body).map_err(|error| error.to_string())
+            stoa_manifests::codec::from_slice(&body).map_err(|error| error.to_string())
         };
         let read = timeout(DISCOVERY_TIMEOUT, Box::pin(read))
             .await

@@ -2,11 +2,11 @@
 //! each it writes. Also recovers the result of an earlier attempt with the same request id.
 
 use bytes::Bytes;
-use objects::status::StatusError;
-use registry::ids::IdSequence;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::PlannedResult;
-use store::{Txn, TxnError, TxnGuard, TxnOutcome};
+use stoa_objects::status::StatusError;
+use stoa_registry::ids::IdSequence;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::PlannedResult;
+use stoa_store::{Txn, TxnError, TxnGuard, TxnOutcome};
 
 use super::ApiEngine;
 use super::results::{CommittedResults, committed_results, earlier_attempt_results};

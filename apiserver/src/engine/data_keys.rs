@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::keys;
-use objects::status::StatusError;
-use registry::ids::IdSequence;
-use registry::staged_txn::StagedTxn;
-use registry::vault::seal::{DataKey, SECRET_BYTES};
-use registry::write::WriteContext;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_registry::ids::IdSequence;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::vault::seal::{DataKey, SECRET_BYTES};
+use stoa_registry::write::WriteContext;
 use ring::rand::{SecureRandom, SystemRandom};
-use store::{KvItem, Txn, TxnGuard, TxnOp, TxnOutcome};
+use stoa_store::{KvItem, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::ApiEngine;
 use super::write::WriteRequest;

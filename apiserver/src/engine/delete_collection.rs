@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use objects::selector::Selector;
-use objects::status::StatusError;
-use registry::read::{DeletedObjects, ListPage, ListRest, ReadRevision};
-use registry::staged_txn::StagedTxn;
-use registry::verbs::collection::{self, DeleteCollectionRequest};
-use registry::write::{Options, WriteContext};
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
+use stoa_registry::read::{DeletedObjects, ListPage, ListRest, ReadRevision};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::collection::{self, DeleteCollectionRequest};
+use stoa_registry::write::{Options, WriteContext};
 
 use super::list::loaded_bytes_max;
 use super::parse::parse_body;

@@ -13,14 +13,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use futures::FutureExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::selector::LabelOperator;
-use objects::keys;
-use objects::registry::ResourceDescriptor;
-use objects::selector::Selector;
-use objects::selector::field_index::{EACH_LABEL, FieldIndex};
-use registry::read::{self, LabelLookup};
-use registry::vault::Vault;
-use store::{KeyChange, ReplicatedStore, Revision, StoreView};
+use stoa_manifests::selector::LabelOperator;
+use stoa_objects::keys;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::selector::Selector;
+use stoa_objects::selector::field_index::{EACH_LABEL, FieldIndex};
+use stoa_registry::read::{self, LabelLookup};
+use stoa_registry::vault::Vault;
+use stoa_store::{KeyChange, ReplicatedStore, Revision, StoreView};
 
 use super::ApiEngine;
 

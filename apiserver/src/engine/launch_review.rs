@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
-use manifests::codec;
-use objects::status::StatusError;
-use registry::staged_txn::StagedTxn;
+use stoa_manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
+use stoa_manifests::codec;
+use stoa_objects::status::StatusError;
+use stoa_registry::staged_txn::StagedTxn;
 
 use super::ApiEngine;
 use super::write::{ReplanReason, WriteJob};
@@ -135,7 +135,7 @@ impl ApiEngine {
         serde_json::to_writer(&mut payload, &launches.review).map_err(StatusError::internal)?;
         let response = match self.store.call_leader(payload.into()).await {
             // A review writes nothing, so one that was cut off by a change of leader can be repeated.
-            Err(store::TxnError::Timeout) => return Ok(LaunchVerdict::Unavailable),
+            Err(stoa_store::TxnError::Timeout) => return Ok(LaunchVerdict::Unavailable),
             response => response?,
         };
         codec::from_slice(&response).map_err(StatusError::internal)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt};
-use objects::keys;
-use objects::registry::ResourceDescriptor;
-use objects::selector::Selector;
-use objects::status::StatusError;
-use registry::read::{self, ListCursor, ListPage, ListRequest, ListRest, PageScan, ReadRevision};
-use store::{KvItem, StoreView};
+use stoa_objects::keys;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
+use stoa_registry::read::{self, ListCursor, ListPage, ListRequest, ListRest, PageScan, ReadRevision};
+use stoa_store::{KvItem, StoreView};
 
 use super::ApiEngine;
 use crate::call::{EngineReply, ResourceCall, STREAMED_BYTES_MIN};

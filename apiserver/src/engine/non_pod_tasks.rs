@@ -5,14 +5,14 @@
 //! may not list the tasks of all namespaces gets the same warning for every node.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
-use manifests::kinds::{GROUP, Task, VERSION};
-use manifests::resources::Resources;
-use objects::keys;
-use objects::object::{self, ResponseObject};
-use objects::selector::Selector;
-use objects::status::StatusError;
-use objects::user::{AGENTS, RequestAttributes};
-use registry::read;
+use stoa_manifests::kinds::{GROUP, Task, VERSION};
+use stoa_manifests::resources::Resources;
+use stoa_objects::keys;
+use stoa_objects::object::{self, ResponseObject};
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, RequestAttributes};
+use stoa_registry::read;
 use serde_json::{Value, json};
 
 use super::ApiEngine;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use manifests::bundle::Transaction;
-use manifests::value_budget::{SCHEDULER_CALL_VALUES_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
-use objects::body::{self, ParsedBody, RawBody};
-use objects::params::{FieldValidation, Params};
-use objects::status::StatusError;
-use objects::user::User;
-use registry::ids;
-use registry::verbs::{self, apply, patch, transaction};
-use registry::write::{ObjectWrite, Options, WriteAction};
+use stoa_manifests::bundle::Transaction;
+use stoa_manifests::value_budget::{SCHEDULER_CALL_VALUES_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
+use stoa_objects::body::{self, ParsedBody, RawBody};
+use stoa_objects::params::{FieldValidation, Params};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::ids;
+use stoa_registry::verbs::{self, apply, patch, transaction};
+use stoa_registry::write::{ObjectWrite, Options, WriteAction};
 
 use super::{BODY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use crate::call::{RequestVerb, ResourceCall};

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::networking::v1::Ingress;
-use registry::admission::quota;
-use registry::write::{ObjectWrite, WriteAction};
-use store::StoreView;
+use stoa_registry::admission::quota;
+use stoa_registry::write::{ObjectWrite, WriteAction};
+use stoa_store::StoreView;
 use tokio::sync::OwnedMutexGuard;
 
 use super::ApiEngine;

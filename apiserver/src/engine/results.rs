@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use manifests::kinds::API_VERSION;
-use objects::object::{ResponseObject, VERSION_BYTES_MAX};
-use objects::registry::ResourceDescriptor;
-use objects::{keys, metadata, object};
-use registry::staged_txn::{PreparedCommit, StagedTxn};
-use registry::vault::Vault;
-use registry::verbs::{PlannedResult, ResultBody};
+use stoa_manifests::kinds::API_VERSION;
+use stoa_objects::object::{ResponseObject, VERSION_BYTES_MAX};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::staged_txn::{PreparedCommit, StagedTxn};
+use stoa_registry::vault::Vault;
+use stoa_registry::verbs::{PlannedResult, ResultBody};
 use serde_json::{Value, json};
-use store::{KvItem, StoreView, TxnOp};
+use stoa_store::{KvItem, StoreView, TxnOp};
 
 use crate::call::EngineReply;
 use crate::render;

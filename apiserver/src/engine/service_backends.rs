@@ -6,12 +6,12 @@ use std::fmt::Debug;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
-use manifests::kinds::{GROUP, Task};
-use objects::{keys, object};
-use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
-use registry::kinds::network::service::ServiceSpecExt;
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_objects::{keys, object};
+use stoa_registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
+use stoa_registry::kinds::network::service::ServiceSpecExt;
 use serde_json::Value;
-use store::StoreView;
+use stoa_store::StoreView;
 use tokio::io::DuplexStream;
 
 /// Opens connections to tasks through their agents.
@@ -67,7 +67,7 @@ pub(crate) fn resolve_task_port(task: &Task, text: &str) -> Option<i32> {
             || port.name.as_deref() == Some(text)
             || text.parse() == Ok(port.container_port)
     });
-    let other = if manifests::ports::uses_host_network(&task.spec) {
+    let other = if stoa_manifests::ports::uses_host_network(&task.spec) {
         None
     } else if text.is_empty() {
         Some(80)

@@ -96,7 +96,7 @@ mod workloads;
 
 mod workload_authors;
 
-use objects::body::{BodyMediaType, RawBody};
+use stoa_objects::body::{BodyMediaType, RawBody};
 use serde_json::{Value, json};
 
 use crate::table::IncludeObject;
@@ -649,7 +649,7 @@ async fn bootstrap_is_idempotent() {
             .unwrap()
             .names()
             .len(),
-        manifests::kinds::definitions().len()
+        stoa_manifests::kinds::definitions().len()
     );
 }
 
@@ -685,9 +685,9 @@ async fn each_page_has_the_number_of_remaining_objects_at_its_revision() {
 
 #[tokio::test]
 async fn an_expired_continue_token_returns_a_new_one() {
-    let limits = store::StoreLimits {
+    let limits = stoa_store::StoreLimits {
         history_bytes: 0,
-        ..store::StoreLimits::default()
+        ..stoa_store::StoreLimits::default()
     };
     let fixture = EngineFixture::start_with(limits).await;
     for n in 0..4 {
@@ -817,9 +817,9 @@ async fn agents_read_only_their_own_objects() {
     fixture.create("tasks", task("x")).await.unwrap();
     fixture.engine = crate::engine::ApiEngine::new(
         fixture.engine.store().clone(),
-        registry::authorize::policy(),
+        stoa_registry::authorize::policy(),
     );
-    fixture.user = objects::user::User::new("stoa:agent:a1", objects::user::AGENTS);
+    fixture.user = stoa_objects::user::User::new("stoa:agent:a1", stoa_objects::user::AGENTS);
     assert_eq!(fixture.get("tasks", "x").await.unwrap_err().code(), 403);
     let agent = |name: &str| json!({"metadata": {"name": name}, "spec": {}});
     assert_eq!(

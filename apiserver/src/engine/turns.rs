@@ -5,9 +5,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteAction;
-use store::ReplicatedStore;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteAction;
+use stoa_store::ReplicatedStore;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use objects::body::ParsedBody;
-use objects::managed::field_manager::FieldManager;
-use objects::params::{FieldValidation, Params};
-use objects::status::StatusError;
-use objects::user::User;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::{PlannedResult, ResultBody, admit};
-use registry::write::{ObjectWrite, WriteAction, WriteContext};
+use stoa_objects::body::ParsedBody;
+use stoa_objects::managed::field_manager::FieldManager;
+use stoa_objects::params::{FieldValidation, Params};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::{PlannedResult, ResultBody, admit};
+use stoa_registry::write::{ObjectWrite, WriteAction, WriteContext};
 use serde_json::Value;
 
 use super::ApiEngine;

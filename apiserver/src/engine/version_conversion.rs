@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use objects::conversion::{ConversionKey, PendingConversion};
-use objects::object::ResponseObject;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_objects::conversion::{ConversionKey, PendingConversion};
+use stoa_objects::object::ResponseObject;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::ApiEngine;
 use super::results::{CommittedResult, CommittedResults};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use objects::user::User;
+use stoa_objects::user::User;
 
 use super::threads::LongPollThreads;
 use super::{ByteBudget, RequestLimiter};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 use super::capacity::LISTS;
 use super::work::{COUNTED_BYTES_MIN, CURRENT, FairBody, RequestWork};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use client::rate_limit::TokenBucket;
-use manifests::client_load::ClientLoad;
+use stoa_client::rate_limit::TokenBucket;
+use stoa_manifests::client_load::ClientLoad;
 
 use super::capacity::ClientFlow;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use objects::selector::Selector;
-use objects::selector::field_index::stored_value;
-use objects::{keys, object};
+use stoa_objects::selector::Selector;
+use stoa_objects::selector::field_index::stored_value;
+use stoa_objects::{keys, object};
 use serde_json::Value;
-use store::{KeyChange, KvItem, Revision};
+use stoa_store::{KeyChange, KvItem, Revision};
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,7 +175,7 @@ pub(crate) fn frame(kind: &str, object: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::registry::ResourceDescriptor;
+    use stoa_objects::registry::ResourceDescriptor;
     use serde_json::json;
 
     fn item(agent: &str, revision: u64) -> KvItem {

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use objects::keys;
-use objects::selector::Selector;
+use stoa_objects::keys;
+use stoa_objects::selector::Selector;
 
 use super::event::Event;
 
@@ -210,11 +210,11 @@ mod tests {
 
     use bytes::Bytes;
     use serde_json::json;
-    use store::{KeyChange, KvItem};
+    use stoa_store::{KeyChange, KvItem};
 
     use super::*;
-    use objects::object;
-    use objects::registry::ResourceDescriptor;
+    use stoa_objects::object;
+    use stoa_objects::registry::ResourceDescriptor;
 
     fn event(namespace: &str, name: &str, old: Option<&str>, new: Option<&str>) -> Event {
         let key = Bytes::from(format!("/stoa.dev/tasks/{namespace}/{name}"));

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use store::Revision;
+use stoa_store::Revision;
 
 use super::event::Event;
 use crate::flow_control::ByteCharge;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use serde_json::json;
-use store::{KeyChange, KvItem};
+use stoa_store::{KeyChange, KvItem};
 
 use super::*;
-use objects::object;
-use objects::registry::ResourceDescriptor;
-use objects::selector::Selector;
+use stoa_objects::object;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::selector::Selector;
 
 fn hub() -> WatchHub {
     WatchHub {

@@ -1,7 +1,7 @@
 //! What `member list` says about the quorum.
 
 use serde::{Deserialize, Serialize};
-use store::RaftMember;
+use stoa_store::RaftMember;
 
 use super::{BEHIND, problems, role};
 

@@ -5,7 +5,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use manifests::data_version::DataVersion;
+use stoa_manifests::data_version::DataVersion;
 
 use crate::pki::{self, PkiError};
 

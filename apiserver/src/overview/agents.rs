@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::condition::Condition;
-use manifests::kinds::AgentPhase;
-use manifests::resources::{ResourceList, Resources};
-use objects::{keys, object};
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::resources::{ResourceList, Resources};
+use stoa_objects::{keys, object};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::tasks::{TaskSums, TileAmounts, tile_amounts};
 use crate::object_index::ObjectIndex;
@@ -106,7 +106,7 @@ impl ObjectIndex for AgentIndex {
 
 fn state(TileAgent { spec, status }: &TileAgent) -> Cow<'static, str> {
     let problem =
-        health::conditions::problems("Agent", &status.conditions, jiff::Timestamp::MAX).next();
+        stoa_health::conditions::problems("Agent", &status.conditions, jiff::Timestamp::MAX).next();
     match status.phase {
         AgentPhase::Unreachable => "Unreachable".into(),
         AgentPhase::Registering => "Registering".into(),

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Event;
-use objects::object;
+use stoa_objects::object;
 use serde::Serialize;
-use store::{Revision, StoreView};
+use stoa_store::{Revision, StoreView};
 
 use crate::object_index::ChangedKeys;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use manifests::entitlement::{WeightedPool, entitlements};
-use manifests::kinds::ResourcePool;
-use manifests::resources::{Milli, Ratio, ResourceList, Resources};
-use objects::object;
+use stoa_manifests::entitlement::{WeightedPool, entitlements};
+use stoa_manifests::kinds::ResourcePool;
+use stoa_manifests::resources::{Milli, Ratio, ResourceList, Resources};
+use stoa_objects::object;
 use serde::Serialize;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use crate::object_index::ObjectIndex;
 
@@ -93,7 +93,7 @@ impl PoolShare {
 /// The fraction of the cluster that each amount is, up to 1. A limit of 0 is a limit too.
 fn fractions(amounts: &ResourceList, total: &Resources) -> impl Iterator<Item = f64> {
     amounts.iter().filter_map(|(name, amount)| {
-        let all = total.get(manifests::resources::canonical(name));
+        let all = total.get(stoa_manifests::resources::canonical(name));
         let amount: Milli = amount.to_string().parse().ok()?;
         Some(
             Ratio::new(amount.as_u128(), all.as_u128())?

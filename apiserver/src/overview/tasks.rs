@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{CPUS, GPUS, MEM, ResourceList, Resources};
-use objects::{keys, object};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{CPUS, GPUS, MEM, ResourceList, Resources};
+use stoa_objects::{keys, object};
 use serde::{Deserialize, Serialize};
-use store::KvItem;
+use stoa_store::KvItem;
 
 use crate::cluster_counts::{CountedKind, CountedObject};
 use crate::object_index::ObjectIndex;

@@ -1,8 +1,8 @@
 //! Tests the sums of the overview.
 
-use objects::{keys, object};
+use stoa_objects::{keys, object};
 use serde_json::{Value, json};
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::agents::{AgentChanges, AgentIndex, AgentTile};
 use super::pools::PoolIndex;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use client::clock::Validity;
-use manifests::names;
-use manifests::token::{JoinRole, JoinToken};
-use objects::user::{AGENTS, MASTERS, SERVERS};
+use stoa_client::clock::Validity;
+use stoa_manifests::names;
+use stoa_manifests::token::{JoinRole, JoinToken};
+use stoa_objects::user::{AGENTS, MASTERS, SERVERS};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams, DnType,
     ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
@@ -55,7 +55,7 @@ impl CertSubject {
             }
             CertSubject::ProvisionedAgent(name) => (
                 format!("stoa:agent:{name}"),
-                objects::user::PROVISIONED_AGENTS,
+                stoa_objects::user::PROVISIONED_AGENTS,
                 CertUsage::Both,
                 name,
             ),

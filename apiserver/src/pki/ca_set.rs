@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use manifests::token::JoinRole;
-use objects::user::{AGENTS, SERVERS};
+use stoa_manifests::token::JoinRole;
+use stoa_objects::user::{AGENTS, SERVERS};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 

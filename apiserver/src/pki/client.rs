@@ -5,7 +5,7 @@ use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose as Purpose, KeyUsagePurpose, SerialNumber,
 };
-use registry::csr_pem::{CsrSubject, GROUPS_MAX};
+use stoa_registry::csr_pem::{CsrSubject, GROUPS_MAX};
 
 use super::ca::failed_to;
 use super::dates::{KUBERNETES_BACKDATE_S, dated_serial};
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::pki::user_of;
     use rcgen::KeyPair;
-    use registry::csr_pem::check_certificates;
+    use stoa_registry::csr_pem::check_certificates;
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
 

@@ -4,9 +4,9 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use manifests::codec;
-use manifests::token::JoinRole;
-use registry::vault::roots::with_lines;
+use stoa_manifests::codec;
+use stoa_manifests::token::JoinRole;
+use stoa_registry::vault::roots::with_lines;
 
 use super::files::{read, write_secret};
 use super::{
@@ -247,7 +247,7 @@ impl CredentialFiles {
 
 /// Returns the servers listed in a kubeconfig's extension.
 fn servers_of(text: &str) -> Vec<String> {
-    let config = manifests::decode::parse_value(text.as_bytes()).unwrap_or_default();
+    let config = stoa_manifests::decode::parse_value(text.as_bytes()).unwrap_or_default();
     let extensions = config["clusters"][0]["cluster"]["extensions"].as_array();
     let extensions = extensions.into_iter().flatten();
     let ours = extensions.filter(|one| one["name"] == SERVERS_EXTENSION);

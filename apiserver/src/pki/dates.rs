@@ -1,6 +1,6 @@
 //! Backdating of certificates (`notBefore`), and the issue time that their serial numbers encode.
 
-use client::clock::Validity;
+use stoa_client::clock::Validity;
 
 use super::ClusterCa;
 use crate::clock_record::CLOCK_MIN_S;

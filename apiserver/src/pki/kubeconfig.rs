@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-pub use client::kubeconfig::SERVERS_EXTENSION;
+pub use stoa_client::kubeconfig::SERVERS_EXTENSION;
 use serde_json::{Value, json};
 
 use super::{CertAndKey, ClusterCa};
@@ -83,7 +83,7 @@ fn scalar(name: &str) -> String {
 /// Returns `None` if it already lists them or is not a kubeconfig.
 #[must_use]
 pub fn with_servers(text: &str, servers: &[String]) -> Option<String> {
-    let before = manifests::decode::parse_value(text.as_bytes()).ok()?;
+    let before = stoa_manifests::decode::parse_value(text.as_bytes()).ok()?;
     let mut after = before.clone();
     for named in after.get_mut("clusters")?.as_array_mut()? {
         let cluster = named.get_mut("cluster")?.as_object_mut()?;
@@ -132,7 +132,7 @@ users: []
         let once = with_servers(TEXT, &urls(&["a", "b"])).unwrap();
         assert_eq!(with_servers(&once, &urls(&["a", "b"])), None);
         let twice = with_servers(&once, &urls(&["a", "c"])).unwrap();
-        let found = manifests::decode::parse_value(twice.as_bytes()).unwrap();
+        let found = stoa_manifests::decode::parse_value(twice.as_bytes()).unwrap();
         let ours = json!({"name": SERVERS_EXTENSION, "extension": {"servers": ["https://a:1", "https://c:1"]}});
         let theirs = json!({"name": "theirs", "extension": {"kept": true}});
         let expected = json!({"kind": "Config", "users": [], "clusters": [

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use client::clock::format_time;
-use objects::status::StatusError;
-use registry::authorize::agent_name;
+use stoa_client::clock::format_time;
+use stoa_objects::status::StatusError;
+use stoa_registry::authorize::agent_name;
 
 use super::CertIdentity;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use objects::user::SERVERS;
+use stoa_objects::user::SERVERS;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};

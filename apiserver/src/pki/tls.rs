@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::user::{SERVERS, User};
+use stoa_objects::user::{SERVERS, User};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
@@ -70,9 +70,9 @@ pub(crate) fn user_of(certificate: &CertificateDer<'_>) -> Option<User> {
     let mut groups: Vec<String> = groups.map(str::to_owned).collect();
     if groups
         .iter()
-        .any(|group| group == objects::user::PROVISIONED_AGENTS)
+        .any(|group| group == stoa_objects::user::PROVISIONED_AGENTS)
     {
-        groups.push(objects::user::AGENTS.to_owned());
+        groups.push(stoa_objects::user::AGENTS.to_owned());
     }
     Some(User {
         name: name.to_owned(),

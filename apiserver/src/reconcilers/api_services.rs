@@ -12,10 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition,
 };
-use objects::object;
-use objects::status::StatusError;
+use stoa_objects::object;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, ReconcilerQueue, StoreReconciler, put};
 use crate::call::RequestVerb;
@@ -94,7 +94,7 @@ impl ApiServiceReconciler {
 
     async fn check(&self, engine: &dyn LeaderApi, stored: Value) -> Result<(), StatusError> {
         let mut service: APIService =
-            manifests::codec::from_value(&stored).map_err(StatusError::internal)?;
+            stoa_manifests::codec::from_value(&stored).map_err(StatusError::internal)?;
         let spec = service.spec.clone().unwrap_or_default();
         let is_served = || {
             engine.registry().iter().any(|it| {

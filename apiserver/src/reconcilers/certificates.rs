@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 
 use futures::FutureExt;
-use objects::status::StatusError;
-use objects::{keys, object};
-use registry::draft;
-use registry::kinds::csr;
-use store::StoreView;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_registry::draft;
+use stoa_registry::kinds::csr;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
 use crate::call::RequestVerb;

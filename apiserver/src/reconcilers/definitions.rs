@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
-use objects::status::StatusError;
-use objects::{keys, metadata, object};
-use registry::staged_txn::StagedTxn;
-use registry::verbs::sweep;
-use registry::write::WriteContext;
-use store::{KvItem, StoreView};
+use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::sweep;
+use stoa_registry::write::WriteContext;
+use stoa_store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
 use crate::leader_api::LeaderApi;
@@ -96,5 +96,5 @@ impl DefinitionFinalizer {
 fn is_deleting(item: &KvItem) -> bool {
     let mut partial = Vec::new();
     object::append_partial(&mut partial, item);
-    manifests::codec::from_slice(&partial).is_ok_and(|object| metadata::is_deleting(&object))
+    stoa_manifests::codec::from_slice(&partial).is_ok_and(|object| metadata::is_deleting(&object))
 }

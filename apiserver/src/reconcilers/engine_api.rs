@@ -8,12 +8,12 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use objects::registry::ResourceRegistry;
-use registry::rbac::RbacIndex;
-use registry::read::ReadRevision;
-use registry::service_ranges::ServiceRangeFlags;
-use registry::vault::Vault;
-use store::StoreView;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_registry::rbac::RbacIndex;
+use stoa_registry::read::ReadRevision;
+use stoa_registry::service_ranges::ServiceRangeFlags;
+use stoa_registry::vault::Vault;
+use stoa_store::StoreView;
 
 use crate::ambient;
 use crate::call::TransactionCall;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use log_throttle::LogThrottle;
-use objects::status::StatusError;
+use stoa_log_throttle::LogThrottle;
+use stoa_objects::status::StatusError;
 use tokio::time::Instant;
 
 /// The keys that one reconciler failed on at its last attempt.

@@ -6,11 +6,11 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use futures::FutureExt;
-use manifests::kinds::GROUP;
-use manifests::wire::LogTail;
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
-use store::StoreView;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::wire::LogTail;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;
@@ -70,7 +70,7 @@ impl StoreReconciler for LogTailCollector {
 
 #[cfg(test)]
 mod tests {
-    use objects::keys;
+    use stoa_objects::keys;
     use serde_json::json;
 
     use super::*;

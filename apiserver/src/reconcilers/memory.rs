@@ -2,7 +2,7 @@
 //!
 //! The cluster has one API endpoint, and no extension server responds.
 
-use manifests::accept::LaunchVerdict;
+use stoa_manifests::accept::LaunchVerdict;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::ready;
@@ -14,15 +14,15 @@ use futures::executor::block_on;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use objects::derived::Derived;
-use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
-use objects::{body, keys};
-use registry::rbac::RbacIndex;
-use registry::service_ranges::ServiceRangeFlags;
-use registry::vault::Vault;
-use registry::verbs::transaction;
-use store::{KeyChange, StoreView};
+use stoa_objects::derived::Derived;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::status::StatusError;
+use stoa_objects::{body, keys};
+use stoa_registry::rbac::RbacIndex;
+use stoa_registry::service_ranges::ServiceRangeFlags;
+use stoa_registry::vault::Vault;
+use stoa_registry::verbs::transaction;
+use stoa_store::{KeyChange, StoreView};
 
 use super::{ObservedChange, StoreReconciler, all_reconcilers};
 use crate::authn::issuer::Issuer;

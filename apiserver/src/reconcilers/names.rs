@@ -4,12 +4,12 @@
 use std::borrow::Cow;
 
 use futures::FutureExt;
-use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
-use objects::status::StatusError;
-use registry::plugins::naming;
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
-use store::StoreView;
+use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
+use stoa_objects::status::StatusError;
+use stoa_registry::plugins::naming;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;

@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 
 use futures::FutureExt;
-use objects::status::StatusError;
-use objects::{keys, metadata, object};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object};
 use serde_json::{Value, json};
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::api_services::{AUTHENTICATION_CONFIG_MAP, authentication_data};
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use objects::status::StatusError;
-use registry::service_ranges::{API_SERVICE, SYSTEM_SERVICES};
-use registry::staged_txn::StagedTxn;
-use store::StoreView;
+use stoa_objects::status::StatusError;
+use stoa_registry::service_ranges::{API_SERVICE, SYSTEM_SERVICES};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_store::StoreView;
 
 use super::queue::ReconcilerQueue;
 use super::{ObservedChange, ReconcileFuture, StoreReconciler};

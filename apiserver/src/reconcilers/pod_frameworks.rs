@@ -7,16 +7,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
-use manifests::kinds::{Framework, GROUP};
-use objects::selector::Selector;
-use objects::status::StatusError;
-use objects::{keys, object};
-use registry::read;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::paired::pod_group::{self, PodGroup};
-use registry::verbs::paired::{pod, pod_framework};
-use registry::write::WriteContext;
-use store::StoreView;
+use stoa_manifests::kinds::{Framework, GROUP};
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_registry::read;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::paired::pod_group::{self, PodGroup};
+use stoa_registry::verbs::paired::{pod, pod_framework};
+use stoa_registry::write::WriteContext;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;
@@ -81,7 +81,7 @@ impl PodFrameworkReconciler {
         let stored = |group| view.get(&keys::object(group, plural, Some(namespace), name));
         let (state, labels, fields) = if plural == pod_group::RESOURCE.1 {
             // No label can name a PodGroup whose name is too long.
-            let is_valid_label = manifests::names::label_value(name).is_none();
+            let is_valid_label = stoa_manifests::names::label_value(name).is_none();
             let size = if is_valid_label {
                 stored(pod_group::RESOURCE.0)
                     .and_then(|item| object::decode_as::<PodGroup>(&item.value))

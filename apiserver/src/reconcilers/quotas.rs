@@ -7,13 +7,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
-use objects::keys;
-use objects::registry::builtin::admission::QUOTAS;
-use objects::status::StatusError;
-use registry::admission::quota::{self, QuotaUsageCache};
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
-use store::StoreView;
+use stoa_objects::keys;
+use stoa_objects::registry::builtin::admission::QUOTAS;
+use stoa_objects::status::StatusError;
+use stoa_registry::admission::quota::{self, QuotaUsageCache};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;

@@ -5,14 +5,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use objects::status::StatusError;
-use objects::{keys, object};
-use registry::rbac::{GROUP, PolicyRule, RbacIndex};
-use registry::staged_txn::StagedTxn;
-use registry::verbs::fields;
-use registry::write::WriteContext;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_registry::rbac::{GROUP, PolicyRule, RbacIndex};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::fields;
+use stoa_registry::write::WriteContext;
 use serde_json::{Value, json};
-use store::{KvItem, StoreView};
+use stoa_store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;

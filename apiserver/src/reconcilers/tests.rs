@@ -250,9 +250,9 @@ async fn a_failing_key_does_not_delay_others() {
 /// The store keeps no history, so the reconciler misses nearly every change.
 #[tokio::test(flavor = "multi_thread")]
 async fn missed_changes_are_found_by_resync() {
-    let limits = store::StoreLimits {
+    let limits = stoa_store::StoreLimits {
         history_bytes: 0,
-        ..store::StoreLimits::default()
+        ..stoa_store::StoreLimits::default()
     };
     let rig = EngineFixture::start_with(limits).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"configmaps": "100"}}});

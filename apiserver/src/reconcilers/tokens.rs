@@ -5,15 +5,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use objects::status::{GroupResource, StatusError};
-use objects::{keys, metadata, object};
-use registry::kinds::secret::token::{self, store_token};
-use registry::plugins::login;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::delete;
-use registry::write::{ObjectWrite, Options, WriteContext};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::kinds::secret::token::{self, store_token};
+use stoa_registry::plugins::login;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::delete;
+use stoa_registry::write::{ObjectWrite, Options, WriteContext};
 use serde_json::Value;
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::authn::claims::{TokenObjectRef, TokenObjects};

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use manifests::kinds::GROUP;
-use objects::keys;
-use objects::status::StatusError;
-use registry::staged_txn::StagedTxn;
-use registry::uploads::PLURAL;
-use registry::verbs::upload_collection::{self, CollectionCause};
-use registry::write::WriteContext;
-use store::StoreView;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::uploads::PLURAL;
+use stoa_registry::verbs::upload_collection::{self, CollectionCause};
+use stoa_registry::write::WriteContext;
+use stoa_store::StoreView;
 
 use super::queue::ReconcilerQueue;
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};

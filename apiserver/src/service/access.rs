@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use objects::user::{RequestAttributes, User};
+use stoa_objects::user::{RequestAttributes, User};
 
 use super::Handle;
 use crate::edge::handlers::mesos_access::MesosAccessFn;
@@ -27,7 +27,7 @@ impl Handle {
         let (resource, subresource) = plural.split_once('/').unwrap_or((plural, ""));
         let attributes = RequestAttributes {
             verb: verb.to_owned(),
-            group: manifests::kinds::GROUP.to_owned(),
+            group: stoa_manifests::kinds::GROUP.to_owned(),
             resource: resource.to_owned(),
             subresource: subresource.to_owned(),
             namespace: namespace.to_owned(),

@@ -4,15 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use manifests::codec;
-use manifests::data_version::DataVersion;
-use manifests::token::JoinRole;
-use manifests::wire::JoinRequest;
-use registry::service_ranges::API_SERVICE;
-use registry::vault::roots::RootKeys;
-use registry::vault::{self, Vault};
+use stoa_manifests::codec;
+use stoa_manifests::data_version::DataVersion;
+use stoa_manifests::token::JoinRole;
+use stoa_manifests::wire::JoinRequest;
+use stoa_registry::service_ranges::API_SERVICE;
+use stoa_registry::vault::roots::RootKeys;
+use stoa_registry::vault::{self, Vault};
 use serde::{Deserialize, Serialize};
-use store::{PeerTls, ReplicatedStore};
+use stoa_store::{PeerTls, ReplicatedStore};
 
 use super::listeners::{BoundListeners, dialable_host, hostname};
 use super::{AuditOptions, Options, ServerBootstrap, ServerStartError, promotion};
@@ -47,7 +47,7 @@ pub(super) struct ServerIdentity {
     started_s: u64,
     /// The certificate and trusted CAs behind all of the server's TLS configurations.
     pub(super) tls: ReloadableTls,
-    bootstrap: store::StoreBootstrap,
+    bootstrap: stoa_store::StoreBootstrap,
 }
 
 /// The result of a join. It is persisted so that a crash before the store's first write does not
@@ -230,12 +230,12 @@ pub(super) fn issue_join_token(cas: &CaSet, role: JoinRole, now_s: u64) -> Strin
 async fn ca_and_bootstrap(
     options: &Options,
     bound: &BoundListeners,
-) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
+) -> Result<(ClusterCa, stoa_store::StoreBootstrap), ServerStartError> {
     let dir = &pki_dir(options);
     pki::move_shared_keys(&options.data_dir.join("pki"), dir)?;
     // This must happen before anything checks whether this server has a store.
     let store = options.data_dir.join(STORE_DIR);
-    store::backup::complete_interrupted(&store).map_err(|source| ServerStartError::Io {
+    stoa_store::backup::complete_interrupted(&store).map_err(|source| ServerStartError::Io {
         path: store,
         source,
     })?;
@@ -243,7 +243,7 @@ async fn ca_and_bootstrap(
         ServerBootstrap::Standalone => {
             let initial = vec![(options.name.clone(), bound.peer_address.clone())];
             let ca = ClusterCa::load_or_create(dir, ambient::now_s())?;
-            Ok((ca, store::StoreBootstrap::Static { initial }))
+            Ok((ca, stoa_store::StoreBootstrap::Static { initial }))
         }
         ServerBootstrap::Initial(members) => {
             let found = match members.len() {
@@ -253,7 +253,7 @@ async fn ca_and_bootstrap(
             let ca = found.ok_or_else(|| ServerStartError::NoCa(dir.clone()))?;
             Ok((
                 ca,
-                store::StoreBootstrap::Static {
+                stoa_store::StoreBootstrap::Static {
                     initial: members.clone(),
                 },
             ))
@@ -275,7 +275,7 @@ async fn join(
     dir: &Path,
     url: &str,
     token: &str,
-) -> Result<(ClusterCa, store::StoreBootstrap), ServerStartError> {
+) -> Result<(ClusterCa, stoa_store::StoreBootstrap), ServerStartError> {
     let record = options.data_dir.join(JOIN_RECORD_FILE);
     if let Some(ca) = ClusterCa::load(dir)? {
         // The store writes this file last when it becomes a member, and from then on ignores the
@@ -283,7 +283,7 @@ async fn join(
         let path = options.data_dir.join(STORE_DIR).join("identity");
         let is_member = path.try_exists();
         if is_member.map_err(|source| ServerStartError::Io { path, source })? {
-            let nobody = store::StoreBootstrap::Join {
+            let nobody = stoa_store::StoreBootstrap::Join {
                 node_id: 0,
                 cluster_id: 0,
                 peers: Vec::new(),
@@ -336,14 +336,14 @@ fn read_join_record(path: &Path) -> Result<Option<JoinRecord>, ServerStartError>
     codec::from_str(&text).map(Some).map_err(damaged)
 }
 
-fn join_bootstrap(joined: JoinRecord) -> Result<store::StoreBootstrap, ServerStartError> {
+fn join_bootstrap(joined: JoinRecord) -> Result<stoa_store::StoreBootstrap, ServerStartError> {
     let cluster_id = joined.cluster_id.parse().map_err(|_digits| {
         ServerStartError::Invalid(format!(
             "cluster id {:?} is not a number",
             joined.cluster_id
         ))
     })?;
-    Ok(store::StoreBootstrap::Join {
+    Ok(stoa_store::StoreBootstrap::Join {
         node_id: joined.node_id,
         cluster_id,
         peers: joined.peers,
@@ -356,7 +356,7 @@ fn sans(options: &Options, bound: &BoundListeners) -> Vec<String> {
         "localhost",
         "127.0.0.1",
         "::1",
-        store::PEER_SERVER_NAME,
+        stoa_store::PEER_SERVER_NAME,
         "stoa-server",
     ];
     let mut sans: Vec<String> = fixed.map(String::from).into();
@@ -378,7 +378,7 @@ pub(super) async fn store(
     options: &Options,
     bound: &mut BoundListeners,
     identity: &ServerIdentity,
-) -> Result<(ReplicatedStore, store::Service), ServerStartError> {
+) -> Result<(ReplicatedStore, stoa_store::Service), ServerStartError> {
     let tls = PeerTls {
         server: Arc::new(identity.tls.peer_server()?),
         client: Arc::new(identity.tls.client()?),
@@ -387,7 +387,7 @@ pub(super) async fn store(
     let peer_listener = peer_listener
         .ok_or_else(|| ServerStartError::Invalid("the store was started twice".to_owned()))?;
     let record = options.data_dir.join(JOIN_RECORD_FILE);
-    let options = store::Options {
+    let options = stoa_store::Options {
         name: options.name.clone(),
         data_dir: options.data_dir.join(STORE_DIR),
         peer_listener,
@@ -395,12 +395,12 @@ pub(super) async fn store(
         api_addr: bound.api_address.clone(),
         bootstrap: identity.bootstrap.clone(),
         tls,
-        limits: store::StoreLimits {
-            essential_prefixes: objects::keys::ESSENTIAL_PREFIXES,
-            cold_prefixes: objects::keys::COLD_PREFIXES,
+        limits: stoa_store::StoreLimits {
+            essential_prefixes: stoa_objects::keys::ESSENTIAL_PREFIXES,
+            cold_prefixes: stoa_objects::keys::COLD_PREFIXES,
             ..options.store_limits.clone()
         },
-        faults: store::Faults::default(),
+        faults: stoa_store::Faults::default(),
     };
     let member = options.data_dir.join("identity");
     let started = ReplicatedStore::start(options).await;

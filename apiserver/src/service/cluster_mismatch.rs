@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use client::edge::dialler;
-use client::edge::join::server_host_port;
+use stoa_client::edge::dialler;
+use stoa_client::edge::join::server_host_port;
 use http::{Request, header};
-use manifests::codec;
+use stoa_manifests::codec;
 use rustls::{CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
-use store::{NodeId, RaftMember, ReplicatedStore};
+use stoa_store::{NodeId, RaftMember, ReplicatedStore};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -140,7 +140,7 @@ impl ClusterMismatchCheck {
             return Ok(true);
         }
         let tcp = TcpStream::connect(&address).await?;
-        let name = ServerName::try_from(store::PEER_SERVER_NAME).map_err(io::Error::other)?;
+        let name = ServerName::try_from(stoa_store::PEER_SERVER_NAME).map_err(io::Error::other)?;
         let stream = match TlsConnector::from(Arc::clone(&self.tls))
             .connect(name, tcp)
             .await

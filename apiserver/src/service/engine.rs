@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use registry::authorize;
-use registry::vault::Vault;
-use store::ReplicatedStore;
+use stoa_registry::authorize;
+use stoa_registry::vault::Vault;
+use stoa_store::ReplicatedStore;
 
 use super::Options;
 use crate::bootstrap;

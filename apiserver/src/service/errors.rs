@@ -57,7 +57,7 @@ pub enum ServerStartError {
     },
     /// The store cannot start.
     #[error("the store cannot start")]
-    Store(#[from] store::StartError),
+    Store(#[from] stoa_store::StartError),
 }
 
 impl ServerStartError {
@@ -65,14 +65,14 @@ impl ServerStartError {
     /// data fails in the same way.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        matches!(self, Self::Store(store::StartError::Left { .. }))
+        matches!(self, Self::Store(stoa_store::StartError::Left { .. }))
     }
 
     /// Returns the API `host:port` of the existing cluster that this server must join instead of
     /// creating a new one.
     #[must_use]
     pub fn existing_cluster(&self) -> Option<&str> {
-        if let Self::Store(store::StartError::ClusterExists { api, .. }) = self {
+        if let Self::Store(stoa_store::StartError::ClusterExists { api, .. }) = self {
             Some(api)
         } else {
             None
@@ -85,7 +85,7 @@ impl ServerStartError {
 pub enum ServerRunError {
     /// The store failed; its error says why and what to do.
     #[error("the store failed")]
-    Store(#[source] store::TxnError),
+    Store(#[source] stoa_store::TxnError),
     /// A background task panicked or was cancelled.
     #[error("a background task of the server failed: {0}")]
     TaskFailed(String),
@@ -95,6 +95,6 @@ impl ServerRunError {
     /// True if this server no longer belongs to its cluster.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        matches!(self, Self::Store(store::TxnError::Left(_)))
+        matches!(self, Self::Store(stoa_store::TxnError::Left(_)))
     }
 }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use log_throttle::LogThrottle;
-use manifests::kinds::pod_network::PodNetworkSpec;
-use objects::status::StatusError;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::inventory::restore;
-use registry::write::WriteContext;
-use store::ClockAgreement;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::kinds::pod_network::PodNetworkSpec;
+use stoa_objects::status::StatusError;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::inventory::restore;
+use stoa_registry::write::WriteContext;
+use stoa_store::ClockAgreement;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl LeadershipPublisher {
         }
     }
 
-    async fn publish_term(&self, now: store::RaftLeadership) {
+    async fn publish_term(&self, now: stoa_store::RaftLeadership) {
         if now.is_local {
             let monitor = self.controllers.start_term(now.epoch, "the system objects");
             self.prepare_to_lead(&monitor).await;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use manifests::names;
+use stoa_manifests::names;
 use tokio::net::TcpListener;
 
 use super::{ConsoleOptions, Options, ServerBootstrap, ServerStartError};

@@ -1,11 +1,11 @@
 //! Stores the Pod range of the first leader. From then on it is cluster state, and the flags of a
 //! replica cannot change it.
 
-use manifests::kinds::GROUP;
-use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork, PodNetworkSpec};
-use objects::status::StatusError;
-use objects::{keys, object};
-use registry::read::ReadRevision;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork, PodNetworkSpec};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_registry::read::ReadRevision;
 use serde_json::json;
 
 use crate::call::RequestVerb;
@@ -23,7 +23,7 @@ pub fn default_pod_network() -> PodNetworkSpec {
 
 /// Checks the Pod range of a server, also against its range of cluster IPs.
 pub(super) fn check_flags(options: &super::Options) -> Result<(), String> {
-    let pods = registry::verbs::paired::pod_block::parse_pod_range(&options.pod_network);
+    let pods = stoa_registry::verbs::paired::pod_block::parse_pod_range(&options.pod_network);
     let pods = pods.map_err(|problem| format!("--pod-cidr: {problem}"))?;
     let services = options.service_flags.cidr.unwrap_or_default();
     let (network, prefix_length) = services.parts();

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use store::{NodeId, RaftMember, ReplicatedStore};
+use stoa_store::{NodeId, RaftMember, ReplicatedStore};
 
 use crate::pki::{self, PkiError};
 
@@ -106,7 +106,7 @@ fn log_step(step: &PromotionStep) {
 
 #[cfg(test)]
 mod tests {
-    use store::RaftRole;
+    use stoa_store::RaftRole;
 
     use super::*;
 
@@ -125,7 +125,7 @@ mod tests {
             pid: None,
             is_behind: false,
             has_cluster_mismatch: false,
-            obstacles: store::LeadershipObstacles::default(),
+            obstacles: stoa_store::LeadershipObstacles::default(),
         }
     }
 

@@ -6,10 +6,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use objects::registry::{Column, ColumnSource, ResourceDescriptor};
-use objects::{keys, object};
+use stoa_objects::registry::{Column, ColumnSource, ResourceDescriptor};
+use stoa_objects::{keys, object};
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::{ViewQuery, ViewSort, ViewWindow, order};
 use crate::object_index::ObjectIndex;
@@ -94,7 +94,7 @@ impl ViewIndex {
                 if self.resource.columns.get(at)?.source == ColumnSource::Health =>
             {
                 // The worst comes first. As for ages, the time is a fixed one.
-                let health = health::of_object(&object, Timestamp::MAX);
+                let health = stoa_health::of_object(&object, Timestamp::MAX);
                 rank.push(health.map_or(u8::MAX, |health| u8::MAX - health.level as u8));
             }
             ViewSort::Column(at) => {

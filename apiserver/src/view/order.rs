@@ -2,9 +2,9 @@
 //! then texts.
 
 use jiff::Timestamp;
-use manifests::duration::Span;
-use manifests::resources::Milli;
-use objects::registry::{Column, ColumnSource};
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Milli;
+use stoa_objects::registry::{Column, ColumnSource};
 use serde_json::Value;
 
 const EMPTY: u8 = 0;

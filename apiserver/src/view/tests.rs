@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use manifests::jsonpath::JsonPathExpr;
-use objects::keys;
-use objects::registry::{Column, ColumnSource, builtin};
+use stoa_manifests::jsonpath::JsonPathExpr;
+use stoa_objects::keys;
+use stoa_objects::registry::{Column, ColumnSource, builtin};
 
 use super::index::ViewIndex;
 use super::*;

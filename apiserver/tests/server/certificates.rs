@@ -1,7 +1,7 @@
 //! CertificateSigningRequests: who may create, approve and sign them, and what the certificate
 //! allows. Also the default objects of every namespace.
 
-use apiserver::pki::{CertAndKey, kubeconfig};
+use stoa_apiserver::pki::{CertAndKey, kubeconfig};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::Kubeconfig;

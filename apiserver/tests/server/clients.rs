@@ -1,9 +1,9 @@
 //! kube-rs and raw requests: verbs, media types, identities, members, restart.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
-use manifests::kinds::{Agent, Framework, Task};
+use stoa_manifests::kinds::{Agent, Framework, Task};
 use serde_json::{Value, json};
 
 use crate::rig::{TIMEOUT, TestApiServer, framework, heartbeat_body, raw, task, wait_until};
@@ -325,7 +325,7 @@ async fn health_discovery_and_documents() {
         .unwrap();
     assert_eq!(
         stoa["versions"][0]["resources"].as_array().unwrap().len(),
-        manifests::kinds::definitions().len()
+        stoa_manifests::kinds::definitions().len()
     );
     let (_, legacy) = raw(&client, "GET", "/apis/stoa.dev/v1", &[], "").await;
     let names: Vec<_> = legacy["resources"]
@@ -348,14 +348,14 @@ async fn health_discovery_and_documents() {
     let crds: Api<DynamicObject> = Api::all_with(client, &ApiResource::from_gvk(&gvk));
     assert_eq!(
         crds.list(&ListParams::default()).await.unwrap().items.len(),
-        manifests::kinds::definitions().len()
+        stoa_manifests::kinds::definitions().len()
     );
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_joins_by_token() {
-    use apiserver::{Options, ServerBootstrap, Service};
+    use stoa_apiserver::{Options, ServerBootstrap, Service};
     let server = TestApiServer::start().await;
     let token = std::fs::read_to_string(server.dir.path().join("data/tokens/server")).unwrap();
     let loopback = "127.0.0.1:0".parse().unwrap();
@@ -399,8 +399,8 @@ async fn a_server_joins_by_token() {
 }
 
 /// Runs the second server until it knows the leader and has written through it. Returns its id.
-async fn second_server(server: &TestApiServer, options: apiserver::Options) -> u64 {
-    let (service, handle) = apiserver::Service::start(options).await.unwrap();
+async fn second_server(server: &TestApiServer, options: stoa_apiserver::Options) -> u64 {
+    let (service, handle) = stoa_apiserver::Service::start(options).await.unwrap();
     let shutdown = tokio_util::sync::CancellationToken::new();
     let run = tokio::spawn(service.run(shutdown.clone()));
     let mut leadership = handle.leadership();

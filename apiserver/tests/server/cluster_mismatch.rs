@@ -1,6 +1,6 @@
 //! Servers that restart with another `--join` or `--initial-cluster` than at their first start.
 
-use apiserver::ServerBootstrap;
+use stoa_apiserver::ServerBootstrap;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use apiserver::AuditOptions;
-use apiserver::audit::AuditPolicy;
-use apiserver::pki::CertSubject;
-use manifests::wire::{ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
+use stoa_apiserver::AuditOptions;
+use stoa_apiserver::audit::AuditPolicy;
+use stoa_apiserver::pki::CertSubject;
+use stoa_manifests::wire::{ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
 use serde_json::{Value, json};
 
 use crate::logs::bind_task;

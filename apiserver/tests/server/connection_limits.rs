@@ -1,6 +1,6 @@
 //! The per-address limit on unauthenticated connections, and what keeps a connection open.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::raw_client::RawDialer;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use apiserver::audit::AuditPolicy;
-use apiserver::pki::CertSubject;
-use apiserver::{AuditOptions, Options, Service};
+use stoa_apiserver::audit::AuditPolicy;
+use stoa_apiserver::pki::CertSubject;
+use stoa_apiserver::{AuditOptions, Options, Service};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! core/v1 and events.k8s.io/v1: two views of the same events.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use k8s_openapi::api::core::v1::{ConfigMap, Event as CoreEvent};
 use k8s_openapi::api::events::v1::Event as NewEvent;
 use kube::Resource;

@@ -1,7 +1,7 @@
 //! Exec, attach and port-forward: the server connects a client to the task's agent, which is only a
 //! tunnel in these tests.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

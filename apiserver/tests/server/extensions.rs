@@ -136,7 +136,7 @@ async fn an_extension_server_gets_authorised_requests_with_their_user() {
             "{path}"
         );
     }
-    let accept = ("accept", objects::discovery::AGGREGATED_MEDIA_TYPE);
+    let accept = ("accept", stoa_objects::discovery::AGGREGATED_MEDIA_TYPE);
     let listed = async {
         loop {
             let groups = raw(&admin, "GET", "/apis", &[accept], "").await.1["items"].take();
@@ -165,7 +165,7 @@ async fn only_a_valid_token_of_the_provider_signs_in() {
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let keys = json!([{"kty": "unknown"}, {"kty": "EC", "crv": "P-256", "x": x, "y": y}]);
     let documents = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": keys});
-    let oidc = apiserver::OidcOptions {
+    let oidc = stoa_apiserver::OidcOptions {
         issuer: issuer.clone(),
         client_id: "stoa".to_owned(),
         ca_bundle: serve(listener, None, move |_| documents.clone()).into(),

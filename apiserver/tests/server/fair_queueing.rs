@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use apiserver::fair::FairQueueLimits;
-use client::rate_limit::TokenRate;
+use stoa_apiserver::fair::FairQueueLimits;
+use stoa_client::rate_limit::TokenRate;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde_json::json;

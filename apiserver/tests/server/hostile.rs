@@ -1,7 +1,7 @@
 //! Anonymous clients, forged credentials and floods of garbage are rejected without affecting other
 //! clients.
 
-use apiserver::pki::{CertAndKey, CertSubject, ClusterCa, kubeconfig};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa, kubeconfig};
 use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use tokio::io::AsyncWriteExt;

@@ -1,12 +1,12 @@
 //! Forged, expired and revoked credentials of every kind are rejected for every request, even on
 //! paths that anonymous clients may use.
 
-use apiserver::authn::jws::Signer;
-use apiserver::pki::{CertAndKey, ClusterCa};
+use stoa_apiserver::authn::jws::Signer;
+use stoa_apiserver::pki::{CertAndKey, ClusterCa};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use manifests::token::{JoinRole, JoinToken};
+use stoa_manifests::token::{JoinRole, JoinToken};
 use serde_json::{Value, json};
 
 use crate::revocations::{certificate, revoke};
@@ -87,7 +87,7 @@ async fn tokens_of_every_kind() {
 
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let robot = create(&admin, accounts, json!({"metadata": {"name": "robot"}})).await;
-    let issuer = apiserver::authn::issuer::DEFAULT_URL;
+    let issuer = stoa_apiserver::authn::issuer::DEFAULT_URL;
     let claims = |jti: &str, ends_s: u64| {
         json!({
             "aud": [issuer], "iss": issuer, "sub": "system:serviceaccount:default:robot", "jti": jti,

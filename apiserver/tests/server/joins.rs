@@ -1,6 +1,6 @@
 //! Joining as an agent: which key owns a name.
 
-use apiserver::pki::{CertAndKey, ClusterCa, kubeconfig};
+use stoa_apiserver::pki::{CertAndKey, ClusterCa, kubeconfig};
 use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! `--load-balancer`: the cluster keeps the address, and its servers hand it out.
 
-use apiserver::ServerBootstrap;
+use stoa_apiserver::ServerBootstrap;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use apiserver::pki::{self, CertSubject};
+use stoa_apiserver::pki::{self, CertSubject};
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use manifests::kinds::{Agent, Framework, Task};
+use stoa_manifests::kinds::{Agent, Framework, Task};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

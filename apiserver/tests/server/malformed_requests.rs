@@ -10,7 +10,7 @@ mod slow;
 mod smuggling;
 mod streams;
 
-use apiserver::{Options, pki::CertSubject};
+use stoa_apiserver::{Options, pki::CertSubject};
 use serde_json::{Value, json};
 
 use crate::raw_client::{RawDialer, RawResponses};

@@ -1,7 +1,7 @@
 //! RBAC through the whole server: a user without permissions is rejected everywhere, and a tenant
 //! is confined to their namespace.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, create_namespace, framework, raw, task};

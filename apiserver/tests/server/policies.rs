@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use apiserver::AuditOptions;
-use apiserver::audit::AuditPolicy;
+use stoa_apiserver::AuditOptions;
+use stoa_apiserver::audit::AuditPolicy;
 use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, raw};

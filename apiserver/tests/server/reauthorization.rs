@@ -1,7 +1,7 @@
 //! An open watch ends when its permission does: by credential, role, agent name, impersonation or
 //! expiry.
 
-use apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! A restore brings no revoked credential back, and locks out neither agents nor the administrator.
 
-use apiserver::backup;
-use apiserver::pki::CertSubject;
-use manifests::token::JoinRole;
+use stoa_apiserver::backup;
+use stoa_apiserver::pki::CertSubject;
+use stoa_manifests::token::JoinRole;
 use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, heartbeat_body, now_s, raw};

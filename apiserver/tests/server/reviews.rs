@@ -1,6 +1,6 @@
 //! Review resources are evaluated and listed in discovery, but never stored.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, raw};

@@ -1,7 +1,7 @@
 //! Revocations: a revoked credential is rejected on every replica, on open and on new connections,
 //! and other credentials are unaffected.
 
-use apiserver::pki::{CertAndKey, CertSubject, ClusterCa, cert_identity};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa, cert_identity};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -235,7 +235,7 @@ fn jti(token: &str) -> String {
 }
 
 async fn join_tokens(server: &TestApiServer, admin: &kube::Client) {
-    use manifests::token::{JoinRole, JoinToken};
+    use stoa_manifests::token::{JoinRole, JoinToken};
     let anonymous = server.anonymous().await;
     let join = async |token: &str| {
         let csr = ClusterCa::throwaway_request().unwrap();

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use apiserver::pki::{CertAndKey, ClusterCa};
-use apiserver::{ApiLimits, Handle, Options, ServerBootstrap, ServerRunError, Service};
+use stoa_apiserver::pki::{CertAndKey, ClusterCa};
+use stoa_apiserver::{ApiLimits, Handle, Options, ServerBootstrap, ServerRunError, Service};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ impl TestApiServer {
     }
 
     pub(crate) async fn in_dir(dir: TempDir) -> Self {
-        Self::with_history(dir, store::StoreLimits::default().history_bytes).await
+        Self::with_history(dir, stoa_store::StoreLimits::default().history_bytes).await
     }
 
     pub(crate) async fn with_history(dir: TempDir, history_bytes: usize) -> Self {
@@ -123,14 +123,14 @@ impl TestApiServer {
     }
 
     /// A client with a certificate for this subject.
-    pub(crate) async fn as_subject(&self, subject: &apiserver::pki::CertSubject) -> kube::Client {
+    pub(crate) async fn as_subject(&self, subject: &stoa_apiserver::pki::CertSubject) -> kube::Client {
         let pair = self.ca().issue(subject, &[], now_s()).unwrap();
         self.with_pair(&pair).await
     }
 
     /// A client that presents this certificate.
     pub(crate) async fn with_pair(&self, pair: &CertAndKey) -> kube::Client {
-        let text = apiserver::pki::kubeconfig(&self.ca(), pair, &self.handle.url());
+        let text = stoa_apiserver::pki::kubeconfig(&self.ca(), pair, &self.handle.url());
         self.client(Kubeconfig::from_yaml(&text).unwrap()).await
     }
 

@@ -1,6 +1,6 @@
 //! CA rotation: who lacks the new CA, and that a retired one stays retired.
 
-use apiserver::pki::{CaRotation, CaRotationStage, CertAndKey, CertSubject};
+use stoa_apiserver::pki::{CaRotation, CaRotationStage, CertAndKey, CertSubject};
 use http_body_util::BodyExt;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 
@@ -60,12 +60,12 @@ async fn wait_for_certificate_name(server: &TestApiServer, name: &str) {
 #[tokio::test]
 async fn ranges_of_pods_and_services_must_not_overlap() {
     let dir = tempfile::tempdir().unwrap();
-    let mut options = apiserver::Options {
+    let mut options = stoa_apiserver::Options {
         data_dir: dir.path().to_owned(),
-        ..apiserver::Options::default()
+        ..stoa_apiserver::Options::default()
     };
     options.service_flags.cidr = "10.200.0.0/16".parse().ok();
-    let error = apiserver::Service::start(options).await.unwrap_err();
+    let error = stoa_apiserver::Service::start(options).await.unwrap_err();
     assert!(
         error.to_string().contains("overlaps --service-cidr"),
         "{error}"

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use apiserver::SnapshotSchedule;
-use apiserver::backup::{self, KeyDirs, RestoreTarget, SnapshotError, SnapshotKeySource};
-use apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
+use stoa_apiserver::SnapshotSchedule;
+use stoa_apiserver::backup::{self, KeyDirs, RestoreTarget, SnapshotError, SnapshotKeySource};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 use http_body_util::BodyExt;
 use serde_json::json;
 

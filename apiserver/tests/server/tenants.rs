@@ -7,9 +7,9 @@ mod transactions;
 
 use std::time::Duration;
 
-use apiserver::AuditOptions;
-use apiserver::audit::AuditPolicy;
-use apiserver::pki::CertSubject;
+use stoa_apiserver::AuditOptions;
+use stoa_apiserver::audit::AuditPolicy;
+use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, create_namespace, raw};

@@ -1,7 +1,7 @@
 //! An operator finds and throttles a user through another server than the one that it uses.
 
-use manifests::client_load::ServerLoadList;
-use manifests::codec;
+use stoa_manifests::client_load::ServerLoadList;
+use stoa_manifests::codec;
 use serde_json::json;
 
 use crate::revocations::certificate;

@@ -1,8 +1,8 @@
 //! Bearer tokens through the whole server: which user they authenticate, and when they stop being
 //! valid.
 
-use apiserver::authn::jws::Signer;
-use apiserver::pki::ClusterCa;
+use stoa_apiserver::authn::jws::Signer;
+use stoa_apiserver::pki::ClusterCa;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rsa::pkcs8::EncodePrivateKey;
@@ -269,7 +269,7 @@ async fn a_bound_token_ends_with_its_secret() {
 
 /// Returns claims like the server's own, for building forged tokens.
 fn claims(uid: &str, begins_s: u64, ends_s: u64) -> Value {
-    let issuer = apiserver::authn::issuer::DEFAULT_URL;
+    let issuer = stoa_apiserver::authn::issuer::DEFAULT_URL;
     json!({
         "aud": [issuer], "iss": issuer, "sub": ROBOT, "jti": "x",
         "iat": begins_s, "nbf": begins_s, "exp": ends_s,

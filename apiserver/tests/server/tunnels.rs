@@ -1,6 +1,6 @@
 //! Agent tunnels: who may open one, which requests it carries, and how it ends.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

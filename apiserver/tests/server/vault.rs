@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use apiserver::{Options, ServerStartError, Service};
+use stoa_apiserver::{Options, ServerStartError, Service};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 
 use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
 use kube::api::{Api, PostParams};
-use manifests::kinds::Framework;
+use stoa_manifests::kinds::Framework;
 use serde_json::{Value, json};
 
 use crate::rig::{TIMEOUT, TestApiServer, framework, raw, task};

@@ -1,6 +1,6 @@
 //! Watches over WebSocket: one text frame per event, replies to pings, and a proper close.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use futures::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -29,11 +29,11 @@ pub(crate) mod storage;
 pub(crate) mod webhook;
 pub mod workload;
 
-use health::{Health, UnmetDependency};
+use stoa_health::{Health, UnmetDependency};
 use jiff::Timestamp;
-use manifests::explain::{Cause, Explanation, Refused};
-use manifests::kinds::{RestartPolicy, Task, TaskStatus};
-use manifests::lifecycle::{TaskState, is_outdated, should_retry};
+use stoa_manifests::explain::{Cause, Explanation, Refused};
+use stoa_manifests::kinds::{RestartPolicy, Task, TaskStatus};
+use stoa_manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
 
 use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
@@ -444,7 +444,7 @@ fn format_refusal(refused: &Refused) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::TaskSpec;
+    use stoa_manifests::kinds::TaskSpec;
 
     use super::*;
 

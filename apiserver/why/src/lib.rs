@@ -20,7 +20,7 @@ pub mod url;
 
 mod outline;
 
-pub use health::{UnmetDependency, workload};
+pub use stoa_health::{UnmetDependency, workload};
 
 mod finding;
 

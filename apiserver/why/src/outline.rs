@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::codec::or_default;
-use manifests::condition::Condition;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::codec::or_default;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::lifecycle::TaskState;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -72,7 +72,7 @@ pub(crate) struct StatusOutline {
 
 impl ObjectOutline {
     pub(crate) fn read(object: &Value) -> Self {
-        manifests::codec::from_value(object).unwrap_or_default()
+        stoa_manifests::codec::from_value(object).unwrap_or_default()
     }
 
     pub(crate) fn is_custom(&self) -> bool {
@@ -142,7 +142,7 @@ pub(crate) fn nested_conditions(object: &Value) -> Vec<(String, Vec<Condition>)>
 /// Returns the conditions that have the usual form. One without a time is as old as its object.
 fn decode_conditions(values: &[Value], created: Option<Timestamp>) -> Vec<Condition> {
     let decode = |value: &Value| {
-        let mut condition: Condition = manifests::codec::from_value(value).ok()?;
+        let mut condition: Condition = stoa_manifests::codec::from_value(value).ok()?;
         condition.last_transition_time = condition.last_transition_time.or(created.map(Time));
         Some(condition)
     };
@@ -152,7 +152,7 @@ fn decode_conditions(values: &[Value], created: Option<Timestamp>) -> Vec<Condit
 /// Whether the API group is neither one of Kubernetes nor that of Stoa.
 pub(crate) fn is_custom_version(api_version: &str) -> bool {
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    group.contains('.') && !group.ends_with(".k8s.io") && group != manifests::kinds::GROUP
+    group.contains('.') && !group.ends_with(".k8s.io") && group != stoa_manifests::kinds::GROUP
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ mod quotas;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use health::{Health, HealthLevel};
+use stoa_health::{Health, HealthLevel};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhook;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -18,8 +18,8 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::ResourceExt;
-use manifests::kinds::Task;
-use manifests::kinds::submitter::ACCOUNT_MISSING;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::submitter::ACCOUNT_MISSING;
 use serde::{Deserialize, Serialize};
 
 use self::certificates::SecretUsers;
@@ -170,7 +170,7 @@ impl ProblemGroups {
             .collect();
         finished.sort_by_key(|job| {
             let created = job.metadata.creation_timestamp.as_ref();
-            Reverse(created.filter(|time| !health::is_from_the_future(time.0, now)))
+            Reverse(created.filter(|time| !stoa_health::is_from_the_future(time.0, now)))
         });
 
         // The newest Job of each CronJob comes first. Drop it, so that the superseded ones remain.
@@ -238,7 +238,7 @@ impl ProblemGroups {
     pub(crate) fn add_cron_jobs(&mut self, all: Vec<CronJob>) {
         let last_success = |cron_job: &CronJob| {
             let time = cron_job.status.as_ref()?.last_successful_time.clone();
-            let time = time.filter(|time| !health::is_from_the_future(time.0, self.now));
+            let time = time.filter(|time| !stoa_health::is_from_the_future(time.0, self.now));
             Some((cron_job.uid()?, time))
         };
         let successes: BTreeMap<_, _> = all.iter().filter_map(last_success).collect();
@@ -249,7 +249,7 @@ impl ProblemGroups {
             };
             // The Job that has succeeded since may be deleted already.
             let failed_at = failure.last_transition_time.as_ref();
-            let failed_at = failed_at.filter(|time| !health::is_from_the_future(time.0, self.now));
+            let failed_at = failed_at.filter(|time| !stoa_health::is_from_the_future(time.0, self.now));
             if successes
                 .get(&owner.uid)
                 .is_some_and(|at| at.as_ref() > failed_at)
@@ -281,7 +281,7 @@ impl ProblemGroups {
         self.secret_users.add_pod(&pod);
         let is_wanted =
             self.wants("pods") || self.wants("tasks") || self.wants_owner(&pod.metadata);
-        let mut health = health::of_pod(&pod, self.now);
+        let mut health = stoa_health::of_pod(&pod, self.now);
         self.progressing += usize::from(is_wanted && health.level == HealthLevel::Progressing);
 
         if !health.is_problem() {
@@ -367,7 +367,7 @@ impl ProblemGroups {
             return;
         }
 
-        let health = health::of_task(&task, self.now);
+        let health = stoa_health::of_task(&task, self.now);
         self.progressing +=
             usize::from(self.wants("tasks") && health.level == HealthLevel::Progressing);
         if !health.is_problem() || !self.is_recent(status.finished_at.as_ref().map(|at| at.0)) {

@@ -6,8 +6,8 @@ mod rendered;
 
 use std::collections::BTreeSet;
 
-use health::HealthLevel;
-use manifests::kinds::API_VERSION;
+use stoa_health::HealthLevel;
+use stoa_manifests::kinds::API_VERSION;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::links::LinkTargets;

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
-use manifests::kinds::recovery::RecoveryStatus;
-use manifests::kinds::{Agent, VolumeObject, VolumePhase};
-use manifests::{restore, storage};
+use stoa_manifests::kinds::recovery::RecoveryStatus;
+use stoa_manifests::kinds::{Agent, VolumeObject, VolumePhase};
+use stoa_manifests::{restore, storage};
 use serde::Serialize;
 
 /// A Volume, an Agent or the older credentials, which wait for an operator's decision.

@@ -1,6 +1,6 @@
 //! Percent-encoding of API paths and queries.
 
-pub use client::path_segment;
+pub use stoa_client::path_segment;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The bytes that are percent-encoded in a query value: all but RFC 3986's unreserved characters.

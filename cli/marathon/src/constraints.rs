@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, TopologySpreadConstraint,
 };
-use manifests::names;
+use stoa_manifests::names;
 
 use crate::field::SourceField;
 use crate::template::TemplateBuilder;

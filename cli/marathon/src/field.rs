@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::decode::closest_name;
+use stoa_manifests::decode::closest_name;
 use serde_json::Value;
 
 /// An error or warning about one field.

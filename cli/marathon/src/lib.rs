@@ -50,7 +50,7 @@ use serde_json::Value;
 pub use field::ConversionProblem;
 use field::{ProblemLog, SourceField};
 
-pub use manifests::dependency::DEPENDS_ON_ANNOTATION as DEPENDS_ON;
+pub use stoa_manifests::dependency::DEPENDS_ON_ANNOTATION as DEPENDS_ON;
 
 /// The result of converting one document.
 #[derive(Clone, Debug, PartialEq)]

@@ -122,7 +122,7 @@ fn cron_line(text: &str) -> Result<String, String> {
         ));
     }
     let line = format!("{minute} {hour} {day} {month} {weekdays}");
-    match cron::Schedule::parse(&line) {
+    match stoa_cron::Schedule::parse(&line) {
         Ok(_) => Ok(line),
         Err(error) => Err(format!(
             "{text:?} is not the schedule of a CronJob: {error}"

@@ -52,7 +52,7 @@ impl MarathonId {
     /// Returns the app's name in Mesos-DNS, without `.mesos`: `web-shop.marathon`.
     pub(crate) fn mesos_dns_name(&self) -> Option<String> {
         let reversed: Vec<&str> = self.0.iter().rev().map(String::as_str).collect();
-        manifests::mesos_dns::task_name(&reversed.join("."), "marathon")
+        stoa_manifests::mesos_dns::task_name(&reversed.join("."), "marathon")
     }
 
     /// Returns how the ids of the app's tasks start: `shop_web`.
@@ -73,7 +73,7 @@ pub(crate) fn path_name(path: &str) -> String {
     let path = path.trim_matches('/');
     let name = path.replace('/', "--");
     let is_ambiguous = ["--", "-/", "/-"].iter().any(|part| path.contains(part));
-    if !is_ambiguous && name.len() <= NAME_MAX && manifests::names::dns1035_label(&name).is_none() {
+    if !is_ambiguous && name.len() <= NAME_MAX && stoa_manifests::names::dns1035_label(&name).is_none() {
         return name;
     }
     let mut start = hyphenated(&name);

@@ -10,7 +10,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::{Value, json};
 
 use crate::field::SourceField;

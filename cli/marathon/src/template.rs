@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use manifests::kinds::Uri;
-use manifests::validate::uris;
+use stoa_manifests::kinds::Uri;
+use stoa_manifests::validate::uris;
 
 use crate::field::SourceField;
 use crate::name::path_name;
@@ -291,7 +291,7 @@ impl TemplateBuilder {
         }
         self.labels.extend(
             self.mesos_dns_name
-                .map(|name| (manifests::mesos_dns::NAME_LABEL.to_owned(), name)),
+                .map(|name| (stoa_manifests::mesos_dns::NAME_LABEL.to_owned(), name)),
         );
         PodTemplateSpec {
             metadata: Some(ObjectMeta {

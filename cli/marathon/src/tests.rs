@@ -1,7 +1,7 @@
 //! Runs the cases of `cases.txt`, and checks that no damaged input panics.
 
-use manifests::decode::{parse_value, parse_verbatim};
-use manifests::jsonpath::JsonPathTemplate;
+use stoa_manifests::decode::{parse_value, parse_verbatim};
+use stoa_manifests::jsonpath::JsonPathTemplate;
 use serde_json::{Value, json};
 
 use super::*;
@@ -114,7 +114,7 @@ fn different_ids_get_different_valid_names() {
     ];
     let names = ids.map(path_name);
     for (index, name) in names.iter().enumerate() {
-        assert_eq!(manifests::names::dns1035_label(name), None, "{name}");
+        assert_eq!(stoa_manifests::names::dns1035_label(name), None, "{name}");
         assert!(name.len() <= 52 && !names[..index].contains(name), "{name}");
     }
 }

@@ -1,8 +1,8 @@
 //! Parses the values of the agent's flags.
 
-use manifests::kinds::Reserved;
-use manifests::kinds::pod_network::PodRouting;
-use manifests::resources::{GPUS, Milli, ResourceList, Resources};
+use stoa_manifests::kinds::Reserved;
+use stoa_manifests::kinds::pod_network::PodRouting;
+use stoa_manifests::resources::{GPUS, Milli, ResourceList, Resources};
 
 use crate::exit::{CliError, CliResult};
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fs, io};
 
-use ::agent::{CredentialProvider, RegistryMirror, RegistryOptions};
+use stoa_agent::{CredentialProvider, RegistryMirror, RegistryOptions};
 
 use crate::exit::{CliError, CliResult};
 

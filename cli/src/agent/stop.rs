@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::agent::ResetVolumes;
-use manifests::duration::Span;
+use stoa_agent::ResetVolumes;
+use stoa_manifests::duration::Span;
 
 use super::DATA_DIR_DEFAULT;
 use crate::exit::{CliError, CliResult};
@@ -113,21 +113,21 @@ pub(super) fn run(command: &AgentStopCommand) -> CliResult {
     }
     let path = dir.display();
     let failed = || CliError::new(format!("cannot {verb} the agent of {path}"));
-    if !::agent::has_agent_state(&dir).map_err(|e| failed().with_cause(e))? {
+    if !stoa_agent::has_agent_state(&dir).map_err(|e| failed().with_cause(e))? {
         return output::line(&format!("no agent has run in {path}: nothing to do"));
     }
     match command {
         AgentStopCommand::Shutdown {
             max_grace_period, ..
         } => {
-            let grace_max = max_grace_period.map_or(::agent::GRACE_MAX_DEFAULT, |it| {
+            let grace_max = max_grace_period.map_or(stoa_agent::GRACE_MAX_DEFAULT, |it| {
                 Duration::from_millis(it.ms())
             });
-            ::agent::stop_tasks(&dir, grace_max).map_err(|e| failed().with_cause(e))?;
+            stoa_agent::stop_tasks(&dir, grace_max).map_err(|e| failed().with_cause(e))?;
             output::line(&format!("stopped the tasks of the agent of {path}"))
         }
         AgentStopCommand::Reset { .. } => {
-            ::agent::reset(&dir, volumes).map_err(|e| failed().with_cause(e))?;
+            stoa_agent::reset(&dir, volumes).map_err(|e| failed().with_cause(e))?;
             output::line(&format!(
                 "reset the agent of {path}, and {outcome} its volumes"
             ))

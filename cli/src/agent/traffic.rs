@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use ::agent::{DnsConfig, IngressConfig};
+use stoa_agent::{DnsConfig, IngressConfig};
 use ipnet::IpNet;
 
 use crate::exit::{CliError, CliResult};
@@ -89,7 +89,7 @@ fn named(text: &str) -> Result<(String, &str), &'static str> {
         .split_once('=')
         .ok_or("use a DNS name, `=` and an address")?;
     let name = name.trim().trim_matches('.').to_ascii_lowercase();
-    if manifests::names::dns_subdomain(&name).is_some() {
+    if stoa_manifests::names::dns_subdomain(&name).is_some() {
         return Err("the name must be a DNS name, without wildcards");
     }
     if format!(".{name}").ends_with(".cluster.local") {

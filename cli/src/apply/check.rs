@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use apiserver::apply_order::admission_inputs;
-use client::{ApiRequestError, FailureStatus};
+use stoa_apiserver::apply_order::admission_inputs;
+use stoa_client::{ApiRequestError, FailureStatus};
 use futures::StreamExt;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use manifests::kinds::GROUP;
-use manifests::{codec, schema};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::{codec, schema};
 use serde_json::Value;
 
 use super::{

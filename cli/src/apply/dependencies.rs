@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use apiserver::apply_order::is_workload;
+use stoa_apiserver::apply_order::is_workload;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the names of the workloads that an object depends on.
 pub(super) fn dependencies(object: &Value) -> impl Iterator<Item = &str> {
-    let names = object["metadata"]["annotations"][marathon::DEPENDS_ON].as_str();
+    let names = object["metadata"]["annotations"][stoa_marathon::DEPENDS_ON].as_str();
     names
         .into_iter()
         .flat_map(|names| names.split(','))
@@ -100,7 +100,7 @@ mod tests {
         ] {
             let objects = objects.split(' ').filter_map(|one| one.split_once(':'));
             let objects = objects.map(|(name, needs)| ManifestObject {
-                object: json!({"metadata": {"name": name, "annotations": {marathon::DEPENDS_ON: needs}}}),
+                object: json!({"metadata": {"name": name, "annotations": {stoa_marathon::DEPENDS_ON: needs}}}),
                 location: name.to_owned(),
             });
             let stages = split(objects.collect()).into_iter().map(|stage| {

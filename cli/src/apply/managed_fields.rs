@@ -1,7 +1,7 @@
 //! Migrates field ownership (`managedFields`) from client-side to server-side apply. No I/O.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
-use objects::strategic::three_way;
+use stoa_objects::strategic::three_way;
 use serde_json::Value;
 
 use crate::header::object_meta;
@@ -111,7 +111,7 @@ mod tests {
             ),
         ];
         for (managed, expected) in table {
-            let found = migrated(manifests::codec::from_value(&managed).unwrap());
+            let found = migrated(stoa_manifests::codec::from_value(&managed).unwrap());
             assert_eq!(found.map(|all| json!(all)), expected, "{managed}");
         }
         assert_eq!(migrated(None), None);
@@ -123,7 +123,7 @@ mod tests {
         let served = json!({"metadata": {"managedFields": managed}});
         assert!(is_server_side_applied(&served));
         let mut recorded = served;
-        recorded["metadata"]["annotations"] = json!({objects::metadata::LAST_APPLIED: "{}"});
+        recorded["metadata"]["annotations"] = json!({stoa_objects::metadata::LAST_APPLIED: "{}"});
         assert!(
             !is_server_side_applied(&recorded) && !is_server_side_applied(&json!({"metadata": {}}))
         );

@@ -1,7 +1,7 @@
 //! Server-side apply: the server merges the object and tracks field ownership.
 
-use client::ApiRequestError;
-use objects::strategic::three_way;
+use stoa_client::ApiRequestError;
+use stoa_objects::strategic::three_way;
 use serde_json::{Value, json};
 
 use super::single::{self, with_write_params};

@@ -1,7 +1,7 @@
 //! Applies one object: create, or a three-way merge.
 
-use client::ApiRequestError;
-use objects::strategic::three_way;
+use stoa_client::ApiRequestError;
+use stoa_objects::strategic::three_way;
 use serde_json::Value;
 
 use super::{Applied, Options, PreparedObject, managed_fields, server};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::transaction::{OMIT_MANAGED_FIELDS, PATH, UnresolvedTransaction};
-use client::{Backoff, TransactionOutcome, submit};
-use manifests::bundle::{Transaction, TransactionResult};
+use stoa_client::transaction::{OMIT_MANAGED_FIELDS, PATH, UnresolvedTransaction};
+use stoa_client::{Backoff, TransactionOutcome, submit};
+use stoa_manifests::bundle::{Transaction, TransactionResult};
 
 use super::plan::{self, ApplyPlan, PlanFailure};
 use super::rejection::{self, TransactionFailure};
@@ -94,7 +94,7 @@ fn unknown(cluster: &ClusterConnection, unresolved: UnresolvedTransaction) -> Tr
 
 #[cfg(test)]
 mod tests {
-    use client::edge::failover::ServerEndpoint;
+    use stoa_client::edge::failover::ServerEndpoint;
     use serde_json::{Value, json};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};

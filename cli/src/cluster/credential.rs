@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::sync::Once;
 
-use apiserver::CredentialOwner;
-use apiserver::pki::user_name_of_pem;
+use stoa_apiserver::CredentialOwner;
+use stoa_apiserver::pki::user_name_of_pem;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use client::clock::{Validity, describe_end};
+use stoa_client::clock::{Validity, describe_end};
 use kube::config::AuthInfo;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::Deserialize;
 
 use crate::{ambient, output};
@@ -92,7 +92,7 @@ fn token_dates(token: &str) -> Option<TokenDates> {
 
 #[cfg(test)]
 mod tests {
-    use apiserver::pki::{CertSubject, ClusterCa};
+    use stoa_apiserver::pki::{CertSubject, ClusterCa};
 
     use super::*;
 

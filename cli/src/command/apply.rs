@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use client::Api;
+use stoa_client::Api;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::codec;
-use manifests::kinds::{API_VERSION, Reservation, ReservationStatus, StoaKindInfo};
-use manifests::{storage, validate};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{API_VERSION, Reservation, ReservationStatus, StoaKindInfo};
+use stoa_manifests::{storage, validate};
 use serde_json::Value;
 use tokio::time::Instant;
 

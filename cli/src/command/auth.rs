@@ -8,8 +8,8 @@ mod throttle;
 use clap::Subcommand;
 use k8s_openapi::api::authentication::v1::{SelfSubjectReviewStatus, UserInfo};
 use k8s_openapi::api::authorization::v1::{SubjectAccessReviewStatus, SubjectRulesReviewStatus};
-use manifests::duration::Span;
-use manifests::kinds::GROUP;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::GROUP;
 use serde_json::{Value, json};
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};

@@ -6,9 +6,9 @@ mod plan;
 use std::time::Duration;
 
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::Task;
-use manifests::workload::{IndexSet, JOB_NAME_LABEL};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::workload::{IndexSet, JOB_NAME_LABEL};
 use serde_json::Value;
 use tokio::time::Instant;
 

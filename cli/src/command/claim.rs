@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use client::ApiRequestError;
-use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDOUT};
-use client::edge::socket::WebSocketReader;
+use stoa_client::ApiRequestError;
+use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDOUT};
+use stoa_client::edge::socket::WebSocketReader;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep};

@@ -6,9 +6,9 @@ use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use apiserver::authn::session::{ConsoleLink, ConsoleSession};
+use stoa_apiserver::authn::session::{ConsoleLink, ConsoleSession};
 use http::Uri;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::json;
 use tokio::net::TcpStream;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use kube::config::{Context, Kubeconfig, NamedContext};
-use manifests::{codec, decode};
+use stoa_manifests::{codec, decode};
 use serde_json::{Value, json};
 
 use crate::ambient;

@@ -1,6 +1,6 @@
 //! `stoa convert`.
 
-use why::explain::count;
+use stoa_why::explain::count;
 
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, OutputFormat, format};
@@ -39,6 +39,6 @@ pub(crate) fn run(args: &Args) -> CliResult {
         return form.print(&format::list(&objects), "");
     }
     objects.iter().try_for_each(output::make_private_for)?;
-    let documents: Vec<_> = objects.iter().map(manifests::decode::to_yaml).collect();
+    let documents: Vec<_> = objects.iter().map(stoa_manifests::decode::to_yaml).collect();
     output::raw(documents.join("---\n").as_bytes())
 }

@@ -1,7 +1,7 @@
 //! `stoa cordon` and `stoa uncordon`.
 
 use jiff::Timestamp;
-use manifests::kinds::agent::{Agent, AgentSpec, Maintenance};
+use stoa_manifests::kinds::agent::{Agent, AgentSpec, Maintenance};
 use serde_json::{Value, json};
 
 use crate::ambient::now;

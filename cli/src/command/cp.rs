@@ -11,7 +11,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
-use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
+use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use futures::future::Either;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;

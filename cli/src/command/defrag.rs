@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use controllers::core::{ControllerCore, CoreSettings};
-use controllers::defrag::{DefragPlan, DefragSearch};
-use controllers::event::Event;
-use controllers::model::{CachedTask, ResourceType};
-use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use stoa_controllers::core::{ControllerCore, CoreSettings};
+use stoa_controllers::defrag::{DefragPlan, DefragSearch};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{CachedTask, ResourceType};
+use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use serde_json::Value;
 
 use crate::ambient;
@@ -143,8 +143,8 @@ fn format_resources(task: &CachedTask) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use controllers::defrag::DefragMove;
-    use simulation::allocator::{ControllerSimulation, SimScenario};
+    use stoa_controllers::defrag::DefragMove;
+    use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
     use super::*;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::codec;
-use manifests::kinds::Task;
-use objects::metadata::LAST_APPLIED;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::Task;
+use stoa_objects::metadata::LAST_APPLIED;
 use serde_json::{Map, Value};
-use why::explain;
+use stoa_why::explain;
 
 use super::events;
 use crate::cluster::{CliRequest, ClusterConnection, items};
@@ -125,7 +125,7 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> Vec<Stri
     {
         out.push("Why:".to_owned());
         out.extend(
-            why::lines(&explain::task(&task))
+            stoa_why::lines(&explain::task(&task))
                 .into_iter()
                 .map(|line| format!("  {line}")),
         );
@@ -190,7 +190,7 @@ fn write_section(title: &str, value: &Value, out: &mut Vec<String>) {
     let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
     if !empty {
         out.push(format!("{title}:"));
-        let yaml = manifests::decode::to_yaml(value);
+        let yaml = stoa_manifests::decode::to_yaml(value);
         out.extend(yaml.trim_end().lines().map(|line| format!("  {line}")));
     }
 }

@@ -1,7 +1,7 @@
 //! `stoa diff`: a unified diff between the live objects and a server-side dry run of applying the
 //! manifests.
 
-use objects::strategic::three_way;
+use stoa_objects::strategic::three_way;
 use serde_json::Value;
 
 use crate::apply::{self, ApplyAction, Options};

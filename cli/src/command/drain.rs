@@ -4,9 +4,9 @@ mod losses;
 
 use std::collections::BTreeMap;
 
-use client::ListWatchUpdate;
-use manifests::duration::Span;
-use manifests::kinds::agent::{Agent, DRAINED};
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::agent::{Agent, DRAINED};
 use serde_json::json;
 
 use super::cordon::read_agents;

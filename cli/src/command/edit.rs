@@ -5,8 +5,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
 
-use manifests::decode;
-use objects::strategic::three_way::merge_patch;
+use stoa_manifests::decode;
+use stoa_objects::strategic::three_way::merge_patch;
 use serde_json::{Map, Value};
 
 use crate::apply::MERGE_PATCH;

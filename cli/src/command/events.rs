@@ -1,9 +1,9 @@
 //! `stoa events`, and the Events section of `stoa describe`.
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
 
 use crate::cluster::{CliRequest, ClusterConnection, JSON, path_segment};

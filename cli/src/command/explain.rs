@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kube::core::GroupVersionKind;
-use manifests::codec::or_default;
+use stoa_manifests::codec::or_default;
 use serde::Deserialize;
 
 use crate::cluster::{CliRequest, decode};

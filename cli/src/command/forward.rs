@@ -7,8 +7,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::channel::ChannelFrame;
-use client::edge::socket::{WebSocketReader, WebSocketWriter};
+use stoa_client::channel::ChannelFrame;
+use stoa_client::edge::socket::{WebSocketReader, WebSocketWriter};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -7,7 +7,7 @@ mod format;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use manifests::jsonpath::JsonPathExpr;
+use stoa_manifests::jsonpath::JsonPathExpr;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -117,7 +117,7 @@ async fn print_raw(cluster: &ClusterConnection, path: &str) -> CliResult {
     if !path.starts_with('/') {
         return Err(CliError::usage("the path of --raw must start with /"));
     }
-    if path == apiserver::backup::PATH || path.split(['/', '?']).any(|part| part == "secrets") {
+    if path == stoa_apiserver::backup::PATH || path.split(['/', '?']).any(|part| part == "secrets") {
         output::make_private()?;
     }
     let body = cluster.stream(path).await;

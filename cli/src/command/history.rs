@@ -4,14 +4,14 @@ pub(super) mod displaced;
 pub(super) mod last_run;
 mod run_set;
 
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use futures::StreamExt;
 use http::Response;
 use kube::ResourceExt;
 use kube::client::Body;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::{API_VERSION, Task};
-use manifests::workload::IndexSet;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::{API_VERSION, Task};
+use stoa_manifests::workload::IndexSet;
 
 pub(super) use self::run_set::{RowPlace, RunOrigin, RunSet, StoredRun};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
@@ -42,7 +42,7 @@ pub(super) async fn head_if_allowed(
 }
 
 async fn get_head(cluster: &ClusterConnection, name: &str) -> Result<RunHistory, ApiRequestError> {
-    match why::get(cluster.client(), &object_path(cluster, name)).await {
+    match stoa_why::get(cluster.client(), &object_path(cluster, name)).await {
         Err(error) if error.is_not_found() => Ok(RunHistory::head(&cluster.namespace, name)),
         head => head,
     }
@@ -55,7 +55,7 @@ pub(super) async fn list_heads(
 ) -> CliResult<Vec<RunHistory>> {
     let path = with_query(&collection_path(cluster), &[("labelSelector", selector)]);
     let mut heads = Vec::new();
-    match why::for_each(cluster.client(), &path, |head| heads.push(head)).await {
+    match stoa_why::for_each(cluster.client(), &path, |head| heads.push(head)).await {
         Err(error) if !matches!(error.code(), Some(403 | 404)) => Err(cluster.to_cli_error(error)),
         Ok(()) | Err(_) => Ok(heads),
     }
@@ -108,7 +108,7 @@ pub(super) async fn read_runs(
         .is_some_and(|indexes| indexes.count() <= DETAILED_INDEXES_MAX);
     let requests = futures::stream::iter(filter.chunk_numbers(head)).map(|number| async move {
         let path = object_path(cluster, &head.chunk_name(number));
-        let chunk = why::get::<RunHistory>(cluster.client(), &path).await;
+        let chunk = stoa_why::get::<RunHistory>(cluster.client(), &path).await;
         (number, chunk)
     });
     let mut chunks = Box::pin(requests.buffered(CHUNK_REQUESTS_MAX));

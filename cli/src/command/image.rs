@@ -6,12 +6,12 @@ mod outdated;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::image::loaded::{LoadedImage, LoadedImageList, full_name as full_image_name};
+use stoa_image::loaded::{LoadedImage, LoadedImageList, full_name as full_image_name};
 use clap::Subcommand;
 use futures::future::join_all;
 use kube::ResourceExt;
-use manifests::kinds::{Agent, AgentPhase};
-use manifests::wire::ArchivedImage;
+use stoa_manifests::kinds::{Agent, AgentPhase};
+use stoa_manifests::wire::ArchivedImage;
 use serde_json::Value;
 
 use super::top::format_size;

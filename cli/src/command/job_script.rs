@@ -9,8 +9,8 @@ pub(super) mod variables;
 use std::io::Read;
 use std::path::Path;
 
-use manifests::decode::to_utf8;
-use manifests::kinds::submission::Script;
+use stoa_manifests::decode::to_utf8;
+use stoa_manifests::kinds::submission::Script;
 
 pub(super) use self::allocation::{Allocation, AllocationFlags};
 pub(super) use self::sbatch::SbatchLines;

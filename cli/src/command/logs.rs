@@ -14,10 +14,10 @@ use std::cell::RefCell;
 
 use clap::ValueEnum;
 use futures::StreamExt;
-use manifests::duration::Span;
-use manifests::kinds::{RemovedFilesKind, Task};
-use manifests::lifecycle::TaskState;
-use why::explain;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{RemovedFilesKind, Task};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_why::explain;
 
 use self::job_runs::JobRuns;
 use self::sources::ContainerLog;
@@ -365,7 +365,7 @@ async fn wait_until_started(
     if !waits {
         return Ok(());
     }
-    output::note(&why::lines(&explain::task(&task)).join("\n  "));
+    output::note(&stoa_why::lines(&explain::task(&task)).join("\n  "));
     let one = TargetObject {
         kind: Kinds::built_in().resolve("task")?.clone(),
         namespace: cluster.namespace.clone(),

@@ -2,9 +2,9 @@
 
 mod recover;
 
-use apiserver::{ListedSplit, MemberVote, SplitDecision, SplitSide, VoterCount};
+use stoa_apiserver::{ListedSplit, MemberVote, SplitDecision, SplitSide, VoterCount};
 use clap::{Subcommand, ValueEnum};
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use serde_json::{Value, json};
 
 use crate::cluster::{CliRequest, decode, without_hint};

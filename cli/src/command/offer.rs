@@ -6,7 +6,7 @@ mod refusal;
 mod search;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::apply::DryRun;
 use super::write::{WriteFlags, share_connection_flag};

@@ -118,6 +118,6 @@ fn read_patch(args: &Args) -> CliResult<Value> {
         })?,
         (None, None) => Vec::new(),
     };
-    manifests::decode::parse_value(&text)
+    stoa_manifests::decode::parse_value(&text)
         .map_err(|e| CliError::usage("the patch is neither JSON nor YAML").with_cause(e))
 }

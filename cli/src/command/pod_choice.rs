@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Service};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
-use why::Diagnosis;
-use why::explain::service::format_labels;
-use why::explain::workload::is_ready;
-use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+use stoa_why::Diagnosis;
+use stoa_why::explain::service::format_labels;
+use stoa_why::explain::workload::is_ready;
+use stoa_why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 use super::task_paths::TaskPaths;
 use super::task_stream::{POD_KINDS, parse_task_name};
@@ -127,7 +127,7 @@ impl TaskArg {
                 let text = format!("{} has no Pod that has started and still exists", self.task);
                 return Err(CliError::new(text)
                     .with_code(code)
-                    .hint(why::lines(&why).join("\n  ")));
+                    .hint(stoa_why::lines(&why).join("\n  ")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -4,11 +4,11 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
-use manifests::codec;
-use manifests::decode::parse_value;
-use manifests::duration::Span;
-use manifests::kinds::AgentGroup;
-use provisioner::edge::{HostProvider, Lender, ProvisionOptions};
+use stoa_manifests::codec;
+use stoa_manifests::decode::parse_value;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentGroup;
+use stoa_provisioner::edge::{HostProvider, Lender, ProvisionOptions};
 use serde_json::{Value, json};
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         );
     }
     let shutdown = runtime::shutdown_token(false)?;
-    Box::pin(provisioner::edge::run(
+    Box::pin(stoa_provisioner::edge::run(
         home.client(),
         &group,
         options,
@@ -184,7 +184,7 @@ async fn lender(args: &Args, kubeconfig: &Path, group: &AgentGroup) -> CliResult
     let namespace = given
         .as_ref()
         .and_then(|pod| pod.metadata.namespace.clone());
-    let template = provisioner::agent_pod_template(given, args.image.clone());
+    let template = stoa_provisioner::agent_pod_template(given, args.image.clone());
     let namespace = namespace.as_ref().unwrap_or(&lender.namespace);
     Ok(HostProvider::Lender(Box::new(Lender::new(
         lender.client(),

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use serde_json::json;
-use why::explain::pool::format_resources;
-use why::{QueueItem, QueueListing};
+use stoa_why::explain::pool::format_resources;
+use stoa_why::{QueueItem, QueueListing};
 
 use super::events::format_age;
 use crate::cluster::with_query;
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         ("limit", &limit),
     ];
     let path = with_query("/apis/stoa.dev/v1/queue", &query);
-    let listing = why::get::<QueueListing>(cluster.client(), &path).await;
+    let listing = stoa_why::get::<QueueListing>(cluster.client(), &path).await;
     let listing = listing.map_err(|error| cluster.to_cli_error(error))?;
     match &args.output {
         Some(form) if *form != OutputFormat::Wide => form.print(&json!(listing), "")?,

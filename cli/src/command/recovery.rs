@@ -2,11 +2,11 @@
 
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::Event;
-use manifests::kinds::Task;
-use manifests::kinds::recovery::{RecoveryState, RecoveryStateSpec, RecoveryStatus};
-use manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::recovery::{RecoveryState, RecoveryStateSpec, RecoveryStatus};
+use stoa_manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
 use serde_json::json;
-use why::restore::{DifferenceState, RestoreDifference};
+use stoa_why::restore::{DifferenceState, RestoreDifference};
 
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, decode, items};
@@ -65,7 +65,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let request = CliRequest::get(STATE_PATH);
     let state: RecoveryState = decode(&cluster.fetch(request).await?)?;
     let status = state.status.unwrap_or_default();
-    let found = why::restore_differences(cluster.client(), &status).await;
+    let found = stoa_why::restore_differences(cluster.client(), &status).await;
     let found = found.map_err(|error| cluster.to_cli_error(error))?;
     match args.action {
         RecoveryCommand::List { output, .. } => list(&cluster, &status, &found, output).await,

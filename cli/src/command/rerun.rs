@@ -7,11 +7,11 @@ mod later_steps;
 mod submission;
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::duration::Span;
-use manifests::kinds::submission::{SealedVariables, Submission};
-use manifests::kinds::{Task, TaskGroup};
-use manifests::workload::{RERUN_ANNOTATION, is_array};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::submission::{SealedVariables, Submission};
+use stoa_manifests::kinds::{Task, TaskGroup};
+use stoa_manifests::workload::{RERUN_ANNOTATION, is_array};
 use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};

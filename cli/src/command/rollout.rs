@@ -4,10 +4,10 @@ mod history;
 
 mod status;
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use serde_json::{Value, json};
-use why::Diagnosis;
-use why::workload::{PodOwnerKind, WorkloadView};
+use stoa_why::Diagnosis;
+use stoa_why::workload::{PodOwnerKind, WorkloadView};
 
 use super::apply::DryRun;
 use super::selection::SelectionFlags;
@@ -189,7 +189,7 @@ impl RolloutSubject<'_> {
             Err(_elapsed) => CliError::new(format!("timed out waiting for {}", self.one.label()))
                 .with_code(CliExitCode::Timeout),
         };
-        let causes = why::lines(&self.diagnosis().causes(&self.view).await);
+        let causes = stoa_why::lines(&self.diagnosis().causes(&self.view).await);
         Err(if causes.is_empty() {
             failure
         } else {

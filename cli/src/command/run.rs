@@ -40,9 +40,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::ApiRequestError;
-use manifests::dependency::{After, WorkKind, WorkRef};
-use manifests::kinds::{API_VERSION, PodGang};
+use stoa_client::ApiRequestError;
+use stoa_manifests::dependency::{After, WorkKind, WorkRef};
+use stoa_manifests::kinds::{API_VERSION, PodGang};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -9,8 +9,8 @@ mod read;
 mod rows;
 mod stored_rows;
 
-use manifests::dependency::WorkRef;
-use manifests::workload::IndexSet;
+use stoa_manifests::dependency::WorkRef;
+use stoa_manifests::workload::IndexSet;
 
 use self::filter::RunFilter;
 use self::listing::RunListing;

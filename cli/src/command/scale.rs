@@ -1,7 +1,7 @@
 //! `stoa scale`.
 
 use k8s_openapi::api::autoscaling::v1::Scale;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::json;
 
 use super::apply::DryRun;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, EnvVar};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::resources::Milli;
+use stoa_manifests::resources::Milli;
 use serde_json::{Map, Value, json};
 
 use super::label::parse_changes;

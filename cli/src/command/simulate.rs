@@ -5,12 +5,12 @@ mod table;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use serde_json::json;
-use simulator::replay::{
+use stoa_simulator::replay::{
     self, AllocatorSnapshot, ReplayError, ReplayPlan, TraceFormat, WeightChange,
 };
-use simulator::{PlanFileError, PlanFiles};
+use stoa_simulator::{PlanFileError, PlanFiles};
 
 use crate::ambient;
 use crate::exit::{CliError, CliResult};
@@ -73,7 +73,7 @@ fn what_if(args: &Args, change: &WeightChange) -> CliResult {
     let failed = |error: ReplayError| CliError::new(error.to_string());
     let mut snapshot = AllocatorSnapshot::new(ambient::now_ms(), BTreeSet::new());
     for file in &args.files {
-        for object in simulator::read_manifests(file).map_err(file_error)? {
+        for object in stoa_simulator::read_manifests(file).map_err(file_error)? {
             snapshot.add(object).map_err(failed)?;
         }
     }

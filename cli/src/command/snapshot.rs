@@ -5,7 +5,7 @@ mod export;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::{self, BackupSummary, KeyDirs, RestoreTarget, SnapshotError};
+use stoa_apiserver::backup::{self, BackupSummary, KeyDirs, RestoreTarget, SnapshotError};
 use bytes::Bytes;
 use clap::Subcommand;
 use futures::stream::{self, BoxStream};

@@ -1,7 +1,7 @@
 //! `stoa taint`.
 
 use k8s_openapi::api::core::v1::Taint;
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::{Value, json};
 
 use super::selection::{self, SelectorFlags, TAINT_EFFECTS};

@@ -1,9 +1,9 @@
 //! The two paths to a running task. A Pod and its Task have the same name and the same
 //! subresources, and a Role may allow either.
 
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::{RemovedFilesKind, Task};
+use stoa_manifests::kinds::{RemovedFilesKind, Task};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};

@@ -5,8 +5,8 @@ use std::io::{IsTerminal, Read};
 use std::thread;
 
 use bytes::Bytes;
-use client::channel::{self, ChannelFrame, ExecResult, STDERR, STDIN, STDOUT};
-use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use stoa_client::channel::{self, ChannelFrame, ExecResult, STDERR, STDIN, STDOUT};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use rustix::stdio;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};

@@ -6,8 +6,8 @@
 mod agents;
 mod cluster;
 
-use manifests::bundle::TransactionOperation;
-use objects::params::FieldValidation;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_objects::params::FieldValidation;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::ClusterCa;
+use stoa_apiserver::pki::ClusterCa;
 use clap::{Subcommand, ValueEnum};
-use manifests::duration::Span;
-use manifests::token::JoinRole;
+use stoa_manifests::duration::Span;
+use stoa_manifests::token::JoinRole;
 use serde_json::json;
 
 use crate::cluster::CliRequest;

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use manifests::codec;
-use manifests::wire::{ResourceUsageSample, UsageList};
+use stoa_manifests::codec;
+use stoa_manifests::wire::{ResourceUsageSample, UsageList};
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;
@@ -287,7 +287,7 @@ fn rates(
 
 #[cfg(test)]
 mod tests {
-    use manifests::wire::{AgentUsage, TaskUsage};
+    use stoa_manifests::wire::{AgentUsage, TaskUsage};
 
     use super::*;
 

@@ -2,11 +2,11 @@
 
 pub(super) mod send;
 
-use client::edge::exchange;
+use stoa_client::edge::exchange;
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
-use manifests::kinds::submission::Submission;
-use manifests::kinds::upload::Upload;
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::upload::Upload;
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::exit::{CliError, CliResult};

@@ -3,9 +3,9 @@
 mod index;
 
 use futures::future::join_all;
-use manifests::codec;
-use why::explain::count;
-use why::{ProblemList, Why};
+use stoa_manifests::codec;
+use stoa_why::explain::count;
+use stoa_why::{ProblemList, Why};
 
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
@@ -101,7 +101,7 @@ pub(crate) async fn fetch_problems(
         ("resource", resource.unwrap_or_default()),
     ];
     let path = with_query("/apis/stoa.dev/v1/problems", &query);
-    why::get(cluster.client(), &path)
+    stoa_why::get(cluster.client(), &path)
         .await
         .map_err(|error| cluster.to_cli_error(error))
 }
@@ -223,7 +223,7 @@ async fn explain(
 #[cfg(test)]
 mod tests {
     use tokio_util::sync::CancellationToken;
-    use why::workload::fixtures;
+    use stoa_why::workload::fixtures;
 
     use super::*;
     use crate::ambient;
@@ -246,7 +246,7 @@ mod tests {
                 .unwrap();
         }
         let later = ambient::now() + jiff::SignedDuration::from_mins(2);
-        let list = Box::pin(why::list_problems(client, None, None, later))
+        let list = Box::pin(stoa_why::list_problems(client, None, None, later))
             .await
             .unwrap();
         let found = Vec::from_iter(list.items.iter().map(|problem| &problem.why.summary));
@@ -257,13 +257,13 @@ mod tests {
     async fn stuck_objects_become_problems() {
         let dir = tempfile::tempdir().unwrap();
         let any_port = "127.0.0.1:0".parse().unwrap();
-        let options = apiserver::Options {
+        let options = stoa_apiserver::Options {
             data_dir: dir.path().to_owned(),
             listen: any_port,
             peer_listen: any_port,
-            ..apiserver::Options::default()
+            ..stoa_apiserver::Options::default()
         };
-        let (service, handle) = Box::pin(apiserver::Service::start(options)).await.unwrap();
+        let (service, handle) = Box::pin(stoa_apiserver::Service::start(options)).await.unwrap();
         let shutdown = CancellationToken::new();
         let server = tokio::spawn(service.run(shutdown.clone()));
         let mut leadership = handle.leadership();
@@ -273,7 +273,7 @@ mod tests {
             ..ConnectionFlags::default()
         };
         let cluster = connect.cluster().await.unwrap();
-        let list = why::list_problems(cluster.client(), None, None, ambient::now());
+        let list = stoa_why::list_problems(cluster.client(), None, None, ambient::now());
         let list = Box::pin(list).await.unwrap();
         assert_eq!(render_problems(&list, None), ["No problems found."]);
         Box::pin(check_stuck_objects(cluster.client())).await;

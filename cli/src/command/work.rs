@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{self, WorkKind, WorkRef};
-use manifests::kinds::Task;
-use manifests::workload::{COMPLETION_INDEX_KEY, IndexSet};
+use stoa_manifests::dependency::{self, WorkKind, WorkRef};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::workload::{COMPLETION_INDEX_KEY, IndexSet};
 use serde_json::Value;
 
 use crate::cluster::{ClusterConnection, decode, path_segment, with_query};
@@ -214,7 +214,7 @@ pub(super) async fn list_tasks(
         }
         all.push(task);
     };
-    let listed = why::for_each(cluster.client(), &path, keep).await;
+    let listed = stoa_why::for_each(cluster.client(), &path, keep).await;
     listed.map_err(|error| cluster.to_cli_error(error))?;
     Ok(all)
 }

@@ -1,6 +1,6 @@
 //! What the commands that build or change an object from flags share: `--dry-run`, `-o` and the write.
 
-use objects::strategic::three_way::merge_patch;
+use stoa_objects::strategic::three_way::merge_patch;
 use serde_json::Value;
 
 use super::apply::DryRun;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use manifests::jsonpath::{IndexOutOfBounds, JsonPathTemplate};
+use stoa_manifests::jsonpath::{IndexOutOfBounds, JsonPathTemplate};
 use serde_json::{Value, json};
 
 use crate::exit::{CliError, CliResult};
@@ -126,7 +126,7 @@ impl OutputFormat {
     pub(crate) fn render(&self, object: &Value, label: &str) -> String {
         match self {
             Self::Yaml(managed) => {
-                let text = manifests::decode::to_yaml(&managed.apply(object));
+                let text = stoa_manifests::decode::to_yaml(&managed.apply(object));
                 text.trim_end().to_owned()
             }
             Self::Json(managed) => {

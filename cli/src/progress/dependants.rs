@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::dependency::WorkRef;
-use why::UnmetDependency;
+use stoa_manifests::dependency::WorkRef;
+use stoa_why::UnmetDependency;
 
 use super::FailedWorkload;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{ListWatchUpdate, ListWatcher, ObjectSource};
-use manifests::codec;
-use manifests::kinds::{Task, TaskGroup};
+use stoa_client::{ListWatchUpdate, ListWatcher, ObjectSource};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Task, TaskGroup};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use why::Diagnosis;
-use why::workload::WorkloadView;
+use stoa_why::Diagnosis;
+use stoa_why::workload::WorkloadView;
 
 use super::tracker::{Event, TrackedKey};
 use crate::cluster::{ClusterConnection, JSON, path_segment};
@@ -118,7 +118,7 @@ pub(crate) fn start_workloads(
 pub(crate) async fn causes(cluster: &ClusterConnection, view: &WorkloadView) -> Vec<String> {
     let causes = Box::pin(Diagnosis::new(cluster.client(), view.namespace()).causes(view));
     let causes = tokio::time::timeout(CAUSES_TIMEOUT, causes).await;
-    why::lines(&causes.unwrap_or_default())
+    stoa_why::lines(&causes.unwrap_or_default())
 }
 
 async fn watch_tasks(mut watcher: TextWatcher, sender: Sender<ProgressUpdate>) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use tokio::time::Instant;
-use why::Diagnosis;
-use why::explain::service;
-use why::workload::WorkloadView;
+use stoa_why::Diagnosis;
+use stoa_why::explain::service;
+use stoa_why::workload::WorkloadView;
 
 use super::tracker::FailedWorkload;
 use crate::ambient;
@@ -37,7 +37,7 @@ pub(super) async fn unserved(
         tokio::time::sleep_until(deadline).await;
         let namespace = own.metadata.namespace.as_deref().unwrap_or_default();
         let diagnosis = Diagnosis::new(cluster.client(), namespace).at(ambient::now());
-        let reasons = why::lines(&diagnosis.unserved_addresses(own).await).into_iter();
+        let reasons = stoa_why::lines(&diagnosis.unserved_addresses(own).await).into_iter();
         failures.extend(reasons.map(|reason| FailedWorkload {
             subject: format!("service/{}", own.name_any()),
             reason,
@@ -73,7 +73,7 @@ pub(super) async fn report(
             if ready >= expected {
                 lines.push(service::headline(own, ready).text());
             } else if Instant::now() >= deadline {
-                lines.push(why::lines(&diagnosis.service(own).await).join("\n  "));
+                lines.push(stoa_why::lines(&diagnosis.service(own).await).join("\n  "));
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;

@@ -6,9 +6,9 @@ mod group;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
-use manifests::lifecycle::{TaskState, is_outdated};
-use why::explain;
+use stoa_manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
+use stoa_manifests::lifecycle::{TaskState, is_outdated};
+use stoa_why::explain;
 
 use crate::final_state::{self, FinalResult};
 use group::TrackedGroup;

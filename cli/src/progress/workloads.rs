@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::dependency::{WorkKind, WorkRef};
-use why::explain;
-use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_why::explain;
+use stoa_why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 use super::dependants::BlockedDependant;
 use super::tracker::{FailedWorkload, ProgressLine};
@@ -217,7 +217,7 @@ impl WorkloadTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use why::workload::fixtures::view;
+    use stoa_why::workload::fixtures::view;
 
     fn at(version: u64, kind: &str, status: &str) -> WorkloadView {
         let mut view = view(kind, "", status);

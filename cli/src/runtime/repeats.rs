@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-use log_throttle::LogThrottle;
+use stoa_log_throttle::LogThrottle;
 use tracing::Level;
 
 /// After this long without a repeat, a warning counts as new. Code that throttles its own warnings

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::AuditOptions;
-use apiserver::audit::AuditPolicy;
-use manifests::decode;
+use stoa_apiserver::AuditOptions;
+use stoa_apiserver::audit::AuditPolicy;
+use stoa_manifests::decode;
 
 use crate::exit::{CliError, CliResult};
 

@@ -6,7 +6,7 @@ use crate::initial_cluster::parse_initial_cluster;
 
 impl Args {
     /// Adds what this server uses to the checks of `stoa doctor`.
-    pub(crate) fn add_checks(self, plan: &mut agent::DoctorPlan) -> CliResult {
+    pub(crate) fn add_checks(self, plan: &mut stoa_agent::DoctorPlan) -> CliResult {
         // A server that has started must be ready. A connection to 0.0.0.0 reaches this host.
         if self.data_dir.join("store").exists() {
             plan.servers.push(format!("https://{}", self.listen));
@@ -25,7 +25,7 @@ impl Args {
         plan.replicas.extend(
             self.join
                 .as_deref()
-                .map(client::edge::join::server_host_port),
+                .map(stoa_client::edge::join::server_host_port),
         );
         if !self.initial_cluster.is_empty() {
             let members = parse_initial_cluster(&self.initial_cluster, &self.name)?;

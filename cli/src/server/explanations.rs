@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use apiserver::{ExplanationRequest, ExplanationSource};
-use client::{ApiRequestError, FailureStatus};
-use controllers::model::ResourceType;
+use stoa_apiserver::{ExplanationRequest, ExplanationSource};
+use stoa_client::{ApiRequestError, FailureStatus};
+use stoa_controllers::model::ResourceType;
 use futures::future::LocalBoxFuture;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use simulator::replay::{AllocatorSnapshot, ReplayError, WeightChange};
+use stoa_simulator::replay::{AllocatorSnapshot, ReplayError, WeightChange};
 use tokio_util::sync::CancellationToken;
-use why::url::{path_segment, with_query};
+use stoa_why::url::{path_segment, with_query};
 
 use super::serving_order::serving_order;
 use crate::ambient;
@@ -53,7 +53,7 @@ impl ExplanationSource for ServerExplanations {
             match request {
                 ExplanationRequest::Why { path, singular } => {
                     let why =
-                        why::explain_object(&client, &path, singular.as_deref(), ambient::now());
+                        stoa_why::explain_object(&client, &path, singular.as_deref(), ambient::now());
                     Ok(json!(Box::pin(why).await.map_err(to_status)?))
                 }
                 ExplanationRequest::Problems {
@@ -62,11 +62,11 @@ impl ExplanationSource for ServerExplanations {
                 } => {
                     let namespace = namespace.as_deref();
                     let resource = resource.as_deref();
-                    let list = why::list_problems(&client, namespace, resource, ambient::now());
+                    let list = stoa_why::list_problems(&client, namespace, resource, ambient::now());
                     Ok(json!(Box::pin(list).await.map_err(to_status)?))
                 }
                 ExplanationRequest::ProblemCounts => {
-                    let counts = why::count_problems(&client, ambient::now());
+                    let counts = stoa_why::count_problems(&client, ambient::now());
                     Ok(json!(Box::pin(counts).await.map_err(to_status)?))
                 }
                 ExplanationRequest::Queue {
@@ -75,7 +75,7 @@ impl ExplanationSource for ServerExplanations {
                     limit,
                     timeline,
                 } => {
-                    let query = why::QueueQuery {
+                    let query = stoa_why::QueueQuery {
                         namespace,
                         pool,
                         limit,
@@ -83,7 +83,7 @@ impl ExplanationSource for ServerExplanations {
                     };
                     let order =
                         |all, turns| serving_order(all, turns, &self.unshared, ambient::now_ms());
-                    let listing = why::list_queue(&client, &server, &query, &order, ambient::now());
+                    let listing = stoa_why::list_queue(&client, &server, &query, &order, ambient::now());
                     Ok(json!(Box::pin(listing).await.map_err(to_status)?))
                 }
                 ExplanationRequest::WhatIf { pool, weight } => {
@@ -168,7 +168,7 @@ async fn list(
 }
 
 async fn get<K: DeserializeOwned>(client: &Client, path: &str) -> Result<K, FailureStatus> {
-    why::get(client, path).await.map_err(to_status)
+    stoa_why::get(client, path).await.map_err(to_status)
 }
 
 fn too_large(limit: &str) -> FailureStatus {
@@ -190,7 +190,7 @@ fn to_status(error: ApiRequestError) -> FailureStatus {
     match error {
         ApiRequestError::Status(status) => *status,
         ApiRequestError::NoResponse(_) => {
-            failure(500, "InternalError", client::error_chain(&error))
+            failure(500, "InternalError", stoa_client::error_chain(&error))
         }
     }
 }

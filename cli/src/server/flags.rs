@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::{audit, issuer, oidc, snapshots};
 use crate::runtime::Logging;
@@ -207,7 +207,7 @@ pub(crate) struct Args {
         value_name = "REGION/ZONE",
         help_heading = "Mesos API"
     )]
-    pub(super) mesos_domain: Option<mesos_master::FaultDomain>,
+    pub(super) mesos_domain: Option<stoa_mesos_master::FaultDomain>,
 
     /// Range of the cluster IPs of Services. A cluster keeps the range of its first leader [default:
     /// 10.96.0.0/16]
@@ -217,7 +217,7 @@ pub(crate) struct Args {
         value_name = "CIDR",
         help_heading = "Cluster network"
     )]
-    pub(super) service_cidr: Option<apiserver::ClusterIpRange>,
+    pub(super) service_cidr: Option<stoa_apiserver::ClusterIpRange>,
     /// Range of the node ports of Services. It replaces the cluster's range when this server leads
     /// [default: 30000-32767]
     #[arg(
@@ -226,12 +226,12 @@ pub(crate) struct Args {
         value_name = "FIRST-LAST",
         help_heading = "Cluster network"
     )]
-    pub(super) service_node_port_range: Option<apiserver::NodePortRange>,
+    pub(super) service_node_port_range: Option<stoa_apiserver::NodePortRange>,
     /// Address range of the Pods of a new cluster; each agent claims one block of it
     #[arg(
         long,
         env = "STOA_POD_CIDR",
-        default_value_t = apiserver::default_pod_network().cidr,
+        default_value_t = stoa_apiserver::default_pod_network().cidr,
         value_name = "CIDR",
         help_heading = "Cluster network"
     )]
@@ -240,7 +240,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         env = "STOA_POD_BLOCK_PREFIX",
-        default_value_t = apiserver::default_pod_network().block_prefix,
+        default_value_t = stoa_apiserver::default_pod_network().block_prefix,
         value_name = "BITS",
         help_heading = "Cluster network"
     )]
@@ -321,7 +321,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         env = "STOA_USAGE_HISTORY_BYTES",
-        default_value_t = usage_history::Options::BYTES_DEFAULT,
+        default_value_t = stoa_usage_history::Options::BYTES_DEFAULT,
         value_parser = parse_usage_history_bytes,
         value_name = "BYTES",
         help_heading = "Store"
@@ -371,7 +371,7 @@ pub(crate) struct Args {
 }
 
 fn parse_usage_history_bytes(text: &str) -> Result<u64, String> {
-    let least = usage_history::Options::BYTES_MIN;
+    let least = stoa_usage_history::Options::BYTES_MIN;
     let bytes = text
         .parse()
         .ok()

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use apiserver::authn::issuer::{DEFAULT_URL, IssuerOptions};
-use apiserver::authn::jws::Signer;
+use stoa_apiserver::authn::issuer::{DEFAULT_URL, IssuerOptions};
+use stoa_apiserver::authn::jws::Signer;
 
 use crate::exit::{CliError, CliResult};
 

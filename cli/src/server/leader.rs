@@ -1,11 +1,11 @@
 //! Runs the controllers while this replica is the leader, and restarts them if they fail.
 
-use controllers::core::ScoreScope;
+use stoa_controllers::core::ScoreScope;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::{ControllerMonitor, Handle, ServerLeadership};
-use log_throttle::LogThrottle;
+use stoa_apiserver::{ControllerMonitor, Handle, ServerLeadership};
+use stoa_log_throttle::LogThrottle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +15,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Runs the controllers whenever this replica is the leader.
 pub(super) async fn run_controllers(
     handle: Handle,
-    options: controllers::Options,
+    options: stoa_controllers::Options,
     shutdown: CancellationToken,
 ) {
     let reviews = options.reviews.clone();
@@ -61,24 +61,24 @@ pub(super) async fn run_controllers(
 /// Runs the allocator's and the workloads' controllers for one epoch, until `stop`.
 async fn run_epoch(
     handle: &Handle,
-    options: &controllers::Options,
+    options: &stoa_controllers::Options,
     epoch: u64,
     is_resumed: bool,
     stop: &CancellationToken,
 ) {
     tracing::info!(epoch, "became leader; starting controllers");
     let allocator = |monitor: ControllerMonitor| {
-        let options = controllers::Options {
+        let options = stoa_controllers::Options {
             client: handle.client(),
             epoch,
             on_step: Arc::new(move || monitor.record_step()),
             ..options.clone()
         };
-        controllers::Service::new(options).run(stop.clone())
+        stoa_controllers::Service::new(options).run(stop.clone())
     };
     let workloads = |monitor: ControllerMonitor| {
         let on_step = move || monitor.record_step();
-        workloads::run(handle.client(), epoch, is_resumed, on_step, stop.clone())
+        stoa_workloads::run(handle.client(), epoch, is_resumed, on_step, stop.clone())
     };
     let monitor = |name| handle.monitor_controllers(name);
     tokio::join!(
@@ -102,7 +102,7 @@ async fn restart_on_failure<F, E>(
     while !stop.is_cancelled() {
         // Use a separate task, so that a controller panic does not stop the server.
         let failure = match tokio::spawn(start(monitor.clone())).await {
-            Ok(outcome) => outcome.err().map(|error| client::error_chain(&error)),
+            Ok(outcome) => outcome.err().map(|error| stoa_client::error_chain(&error)),
             Err(panic) => Some(panic.to_string()),
         };
         if let Some(error) = failure {

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use apiserver::{Handle, MesosAccessFn};
+use stoa_apiserver::{Handle, MesosAccessFn};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +25,7 @@ pub(super) async fn serve(
     };
     let impersonator = handle.clone();
     let policy = handle.clone();
-    let options = mesos_master::Options {
+    let options = stoa_mesos_master::Options {
         client: handle.client(),
         impersonate: Arc::new(move |name, groups| impersonator.client_as(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
@@ -35,7 +35,7 @@ pub(super) async fn serve(
         advertise: advertised_address(args, &listener),
         domain: args.mesos_domain.clone(),
         zookeeper,
-        console: Some(mesos_master::ConsoleLocation {
+        console: Some(stoa_mesos_master::ConsoleLocation {
             api_url: handle.url(),
             loopback: handle.console_address(),
         }),
@@ -43,7 +43,7 @@ pub(super) async fn serve(
     };
     let stop = stop.clone();
     Ok(tokio::spawn(async move {
-        if let Err(error) = mesos_master::serve(listener, options, stop).await {
+        if let Err(error) = stoa_mesos_master::serve(listener, options, stop).await {
             tracing::error!(%error, "the Mesos API has failed");
         }
     }))
@@ -52,7 +52,7 @@ pub(super) async fn serve(
 /// Lets agents have the clients of their Mesos API reviewed, until the result is dropped.
 pub(super) fn review_agent_clients(args: &Args, handle: &Handle) -> Arc<MesosAccessFn> {
     let policy = handle.clone();
-    let reviewer = Arc::new(mesos_master::AgentAccessReviewer::new(
+    let reviewer = Arc::new(stoa_mesos_master::AgentAccessReviewer::new(
         handle.client(),
         Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)

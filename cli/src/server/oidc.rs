@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use apiserver::OidcOptions;
+use stoa_apiserver::OidcOptions;
 
 use crate::exit::{CliError, CliResult};
 

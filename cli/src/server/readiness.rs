@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use apiserver::{Handle, ServerBootstrap};
+use stoa_apiserver::{Handle, ServerBootstrap};
 
 use crate::systemd;
 

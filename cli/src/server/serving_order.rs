@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use controllers::Shares;
-use controllers::ledger::ChargeTarget;
-use controllers::model::{Cacheable, CachedPool, ObjectKey, ObjectName};
-use controllers::object_cache::to_millionths;
-use why::{CompetingQueue, CompetingQueues};
+use stoa_controllers::Shares;
+use stoa_controllers::ledger::ChargeTarget;
+use stoa_controllers::model::{Cacheable, CachedPool, ObjectKey, ObjectName};
+use stoa_controllers::object_cache::to_millionths;
+use stoa_why::{CompetingQueue, CompetingQueues};
 
 /// Returns the index of the queue that is served in each of at most `turns` turns. `unshared` is the
 /// server's flag of that name.
@@ -84,8 +84,8 @@ fn request_next(shares: &mut Shares, target: &ChargeTarget, queue: &CompetingQue
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::{ResourceList, Resources};
-    use why::workload::fixtures::read;
+    use stoa_manifests::resources::{ResourceList, Resources};
+    use stoa_why::workload::fixtures::read;
 
     use super::*;
 

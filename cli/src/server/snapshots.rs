@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use apiserver::SnapshotSchedule;
-use manifests::duration::Span;
-use manifests::resources::Milli;
+use stoa_apiserver::SnapshotSchedule;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Milli;
 
 use crate::exit::{CliError, CliResult};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use apiserver::ServerStartError;
+use stoa_apiserver::ServerStartError;
 use tokio_util::sync::CancellationToken;
 
 use super::{Args, options, readiness};
@@ -18,7 +18,7 @@ const START_GRACE: Duration = Duration::from_secs(3);
 pub(super) async fn start(
     args: &Args,
     shutdown: &CancellationToken,
-) -> CliResult<Option<(apiserver::Service, apiserver::Handle)>> {
+) -> CliResult<Option<(stoa_apiserver::Service, stoa_apiserver::Handle)>> {
     let options = options(args)?;
     readiness::report_starting(&options.bootstrap);
     let cancelled = async {
@@ -26,7 +26,7 @@ pub(super) async fn start(
         tokio::time::sleep(START_GRACE).await;
     };
     let started = tokio::select! {
-        started = apiserver::Service::start(options) => started,
+        started = stoa_apiserver::Service::start(options) => started,
         () = cancelled => return Ok(None),
     };
     started.map(Some).map_err(|error| {

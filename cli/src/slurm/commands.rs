@@ -9,8 +9,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use ::agent::procs;
-use ::agent::script::{DIR_VARIABLE, REQUESTS, SLURM_COMMANDS, SLURM_VERB, ScriptRequest};
+use stoa_agent::procs;
+use stoa_agent::script::{DIR_VARIABLE, REQUESTS, SLURM_COMMANDS, SLURM_VERB, ScriptRequest};
 
 use super::step;
 use crate::output;
@@ -102,7 +102,7 @@ fn fail_run(message: &str) -> ExitCode {
         output::note(&format!("cannot fail the run: {error}"));
         return ExitCode::FAILURE;
     }
-    ::agent::unblock_signals();
+    stoa_agent::unblock_signals();
     loop {
         std::thread::park();
     }

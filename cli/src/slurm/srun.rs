@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ::agent::script::STEP_MARKER;
+use stoa_agent::script::STEP_MARKER;
 
 use super::commands::Unsupported;
 use super::export::Export;

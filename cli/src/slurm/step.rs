@@ -9,7 +9,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus};
 
-use ::agent::script::{BIN, DIR_VARIABLE};
+use stoa_agent::script::{BIN, DIR_VARIABLE};
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, getsid};
@@ -100,7 +100,7 @@ fn task_command(script_dir: &Path, plan: &StepPlan, words: &[OsString]) -> io::R
 /// Does what only the task's own process can, and execs its program.
 #[expect(clippy::disallowed_methods, reason = "srun exists to start processes")]
 fn become_task(program: &Path, arguments: &[OsString]) -> ExitCode {
-    ::agent::unblock_signals();
+    stoa_agent::unblock_signals();
     // This program has turned huge pages off for itself, and exec would keep that.
     let _not_supported = rustix::thread::disable_transparent_huge_pages(false);
     // As in Slurm, a program is also found in the current directory.

@@ -1,6 +1,6 @@
 //! Replaces the Marathon, Chronos and Metronome documents of a file with their manifests.
 
-use manifests::decode::{self, DecodedManifests, ManifestDocument, ManifestProblem};
+use stoa_manifests::decode::{self, DecodedManifests, ManifestDocument, ManifestProblem};
 
 /// Decodes a file that may also have such documents. Their problems keep the file's lines and
 /// fields. `is_fatal` decides which problems keep a document from being used.
@@ -11,7 +11,7 @@ pub(super) fn decode(text: &[u8], is_fatal: impl Fn(&ManifestProblem) -> bool) -
         return decoded;
     }
     for source in decode::untyped_documents(text) {
-        let Some(converted) = marathon::convert(&source.object) else {
+        let Some(converted) = stoa_marathon::convert(&source.object) else {
             if source.object["services"].is_object() {
                 explain_compose_file(&mut decoded.problems, source.index);
             }

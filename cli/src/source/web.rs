@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use client::edge::outgoing::{OutgoingClient, ServerTrust};
+use stoa_client::edge::outgoing::{OutgoingClient, ServerTrust};
 use tokio::runtime::Builder;
 
 use crate::exit::{CliError, CliResult};

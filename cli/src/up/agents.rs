@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use manifests::codec;
-use manifests::kinds::{Agent, AgentPhase};
-use manifests::wire::HeartbeatAges;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Agent, AgentPhase};
+use stoa_manifests::wire::HeartbeatAges;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -73,7 +73,7 @@ pub(super) async fn lack_limits(cluster: &ClusterConnection, plan: &LocalCluster
     status.is_some_and(|it| {
         it.not_enforced
             .iter()
-            .any(|note| ::agent::is_about_limits(note))
+            .any(|note| stoa_agent::is_about_limits(note))
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use ::agent::{procs, stop_all};
+use stoa_agent::{procs, stop_all};
 use rustix::process::Pid;
 
 use super::layout::UpDataDir;

@@ -131,7 +131,7 @@ fn delete_other_data(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
         .iter()
         .map(|replica| layout.data(&replica.name));
     for dir in servers.chain([layout.pki(), layout.logs()]) {
-        ::agent::remove_tree(&dir).map_err(|error| cannot_delete(&dir).with_cause(error))?;
+        stoa_agent::remove_tree(&dir).map_err(|error| cannot_delete(&dir).with_cause(error))?;
     }
     for file in layout.files().iter().filter(|file| file.exists()) {
         fs::remove_file(file).map_err(|error| cannot_delete(file).with_cause(error))?;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::deleted;
 use super::layout::UpDataDir;
@@ -222,7 +222,7 @@ fn checked_resources(text: &str) -> Result<String, String> {
 }
 
 fn checked_name(text: &str) -> Result<String, &'static str> {
-    match manifests::names::dns_subdomain(text) {
+    match stoa_manifests::names::dns_subdomain(text) {
         None => Ok(text.to_owned()),
         Some(_) => Err("use lower-case letters, digits, `-` and `.`"),
     }

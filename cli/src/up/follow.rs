@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

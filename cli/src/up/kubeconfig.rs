@@ -6,7 +6,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use apiserver::pki::SERVERS_EXTENSION;
+use stoa_apiserver::pki::SERVERS_EXTENSION;
 use kube::config::{
     AuthInfo, Cluster, Context, Kubeconfig, NamedAuthInfo, NamedCluster, NamedContext,
     NamedExtension,
@@ -228,7 +228,7 @@ fn update_admin(config: &mut Kubeconfig, name: String, admin: &AuthInfo) {
 
 #[cfg(test)]
 mod tests {
-    use manifests::jsonpath::JsonPathTemplate;
+    use stoa_manifests::jsonpath::JsonPathTemplate;
 
     use super::*;
 

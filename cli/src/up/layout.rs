@@ -8,7 +8,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -93,7 +93,7 @@ impl UpDataDir {
             return Ok(());
         }
         for dir in self.agent_dirs().iter().filter(|dir| dir.is_dir()) {
-            ::agent::detach_copy(dir).map_err(|e| self.unusable().with_cause(e))?;
+            stoa_agent::detach_copy(dir).map_err(|e| self.unusable().with_cause(e))?;
         }
         // The next start chooses a name, and writes a kubeconfig for it.
         let _is_absent = fs::remove_file(self.kubeconfig());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use apiserver::ClusterIpRange;
+use stoa_apiserver::ClusterIpRange;
 use serde::{Deserialize, Serialize};
 
 use super::remembered::RememberedFlags;

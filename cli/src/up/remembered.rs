@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::quote::quoted;

@@ -14,8 +14,8 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use ::agent::FindingLevel::Warning;
-use ::agent::{HostFinding, SubordinateIds};
+use stoa_agent::FindingLevel::Warning;
+use stoa_agent::{HostFinding, SubordinateIds};
 use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
 use tokio::net::unix::pipe::Receiver;
 
@@ -61,7 +61,7 @@ pub(crate) fn enter_own() -> io::Result<()> {
     if let Some(uplink) = uplinks.first() {
         Command::new(own_program()?).args(&uplink.args).spawn()?;
     }
-    ::agent::rootless::join(namespaces.pid(), !uplinks.is_empty())
+    stoa_agent::rootless::join(namespaces.pid(), !uplinks.is_empty())
 }
 
 /// Checks what `stoa up` needs to run containers for this user, unless that is root.
@@ -165,7 +165,7 @@ impl RootlessNamespaces {
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line)?;
         let response: Result<(), String> =
-            manifests::codec::from_str(&line).map_err(io::Error::other)?;
+            stoa_manifests::codec::from_str(&line).map_err(io::Error::other)?;
         response.map_err(io::Error::other)
     }
 }

@@ -111,7 +111,7 @@ pub(super) fn stop_orphans(layout: &UpDataDir) -> CliResult {
 /// `pid_file`. Call it with the directory locked. Blocks.
 pub(super) fn clean_up(layout: &UpDataDir, pid_file: &File) -> CliResult {
     stop_orphans(layout)?;
-    ::agent::stop_all::kill_unrecorded_runs(layout.root())?;
+    stoa_agent::stop_all::kill_unrecorded_runs(layout.root())?;
     for dir in layout.agent_dirs() {
         if dir
             .join("lock")

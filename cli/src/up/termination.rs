@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
-use ::agent::stop_all::{self, TerminatingRun};
+use stoa_agent::stop_all::{self, TerminatingRun};
 use tokio_util::sync::CancellationToken;
 
 use super::layout::UpDataDir;

@@ -10,14 +10,14 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::ApiRequestError;
-use manifests::codec;
-use manifests::dependency::{self, Dependency, RequiredEnd, WorkKind, WorkRef};
-use manifests::kinds::{Task, TaskGroup};
-use manifests::lifecycle::is_outdated;
-use manifests::workload::IndexSet;
+use stoa_client::ApiRequestError;
+use stoa_manifests::codec;
+use stoa_manifests::dependency::{self, Dependency, RequiredEnd, WorkKind, WorkRef};
+use stoa_manifests::kinds::{Task, TaskGroup};
+use stoa_manifests::lifecycle::is_outdated;
+use stoa_manifests::workload::IndexSet;
 use serde_json::Value;
-use why::UnmetDependency;
+use stoa_why::UnmetDependency;
 
 use super::success;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::codec;
-use manifests::dependency::indexes::EndedIndexes;
-use manifests::kinds::Task;
-use manifests::workload::IndexSet;
+use stoa_manifests::codec;
+use stoa_manifests::dependency::indexes::EndedIndexes;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::workload::IndexSet;
 use serde_json::Value;
 
 use crate::final_state::{FinalResult, StatusFinality, finality};

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use manifests::duration::{Span, SpanError};
+use stoa_manifests::duration::{Span, SpanError};
 use tokio::time::Instant;
 
 /// kubectl treats a negative timeout as one week.

@@ -89,7 +89,7 @@ impl InstalledServer {
     fn new() -> Self {
         // The ports stay reserved, or another test could get them before the server starts.
         let [api, peer] =
-            [(); 2].map(|()| format!("127.0.0.1:{}", harness::host::free_port().unwrap()));
+            [(); 2].map(|()| format!("127.0.0.1:{}", stoa_harness::host::free_port().unwrap()));
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
         Self { dir, api, peer }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::Reflector;
+use stoa_client::Reflector;
 use jiff::Timestamp;
 use kube::ResourceExt;
-use manifests::accept::{GangId, GangMember, check_pending};
-use manifests::kinds::{
+use stoa_manifests::accept::{GangId, GangMember, check_pending};
+use stoa_manifests::kinds::{
     GroupPlacement, Offer, Reservation, Task, TaskGroup, TaskStatus, VolumeObject,
 };
 

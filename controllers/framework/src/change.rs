@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use kube::{Resource, ResourceExt};
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{
     Conversion, Framework, OfferSpec, Reservation, ReservationSpec, Task, TaskGroup, VolumeObject,
 };
-use manifests::resources::{DISK, Milli, Resources};
+use stoa_manifests::resources::{DISK, Milli, Resources};
 use serde_json::json;
 
 use crate::request::operation;

@@ -9,21 +9,21 @@ mod watches;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
 
-use client::edge::failover::{self, ServerEndpoint};
-use client::edge::proxy;
-use client::proxy::Proxy;
-use client::transaction::{PATH, TransactionResponseBody};
-use client::{Api, ApiRequestError, Backoff, ObjectWatcher, TransactionOutcome, kubeconfig};
+use stoa_client::edge::failover::{self, ServerEndpoint};
+use stoa_client::edge::proxy;
+use stoa_client::proxy::Proxy;
+use stoa_client::transaction::{PATH, TransactionResponseBody};
+use stoa_client::{Api, ApiRequestError, Backoff, ObjectWatcher, TransactionOutcome, kubeconfig};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use jiff::Timestamp;
 use kube::config::{InferConfigError, Kubeconfig};
 use kube::{Client, Config, Resource};
-use manifests::accept::PlacementScores;
-use manifests::bundle::Transaction;
-use manifests::codec::{self, JsonFields};
-use manifests::kinds::framework::ReleaseReason;
-use manifests::kinds::{self, Framework};
+use stoa_manifests::accept::PlacementScores;
+use stoa_manifests::bundle::Transaction;
+use stoa_manifests::codec::{self, JsonFields};
+use stoa_manifests::kinds::framework::ReleaseReason;
+use stoa_manifests::kinds::{self, Framework};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lease::{BLOCKING_MAX, SchedulerLease};
@@ -280,7 +280,7 @@ impl Driver {
                 Err(error) if error.code() == Some(403) => return Err(error.into()),
                 // There are no rounds until every kind is listed, so the scheduler must learn why.
                 Err(error) if !session.is_synced() => {
-                    let text = client::error_chain(&error);
+                    let text = stoa_client::error_chain(&error);
                     session.warn("no rounds yet", text, scheduler, Timestamp::now());
                 }
                 Err(_retried) => {}
@@ -328,7 +328,7 @@ impl Driver {
         *request.uri_mut() = format!("{}?agents=all", request.uri().path())
             .parse()
             .ok()?;
-        let response = timeout(SCORES_TIMEOUT, client::request(&self.client, request))
+        let response = timeout(SCORES_TIMEOUT, stoa_client::request(&self.client, request))
             .await
             .ok()?;
         response
@@ -370,7 +370,7 @@ impl Driver {
 
     async fn submit(&self, request: &DriverRequest) -> TransactionOutcome<ServerWarnings> {
         let transaction = Transaction::new(Vec::new(), request.operations.clone());
-        client::submit_as(&self.client, PATH, transaction, BACKOFF, |_| true).await
+        stoa_client::submit_as(&self.client, PATH, transaction, BACKOFF, |_| true).await
     }
 }
 
@@ -386,7 +386,7 @@ impl TransactionResponseBody for ServerWarnings {
 /// This is what a `main` that returns the error prints.
 impl std::fmt::Debug for DriverError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&client::error_chain(self))
+        f.write_str(&stoa_client::error_chain(self))
     }
 }
 

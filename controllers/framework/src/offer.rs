@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kube::ResourceExt;
-use manifests::accept::{POOL_ANNOTATION, check_offer, check_pool, check_reservation};
-use manifests::kinds::{Maintenance, Offer, OfferSpec, Task};
-use manifests::ports;
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::accept::{POOL_ANNOTATION, check_offer, check_pool, check_reservation};
+use stoa_manifests::kinds::{Maintenance, Offer, OfferSpec, Task};
+use stoa_manifests::ports;
+use stoa_manifests::resources::{Ranges, Resources};
 
 use crate::change::LaunchChanges;
 use crate::scores::{CountedLaunch, RoundScores};

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::FailureStatus;
+use stoa_client::FailureStatus;
 use kube::core::response::StatusCause;
 use kube::{Resource, ResourceExt};
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::{
     Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Framework, Offer, Refusal, Task,
 };
-use manifests::resources::Resources;
-use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
+use stoa_manifests::resources::Resources;
+use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::{Value, json};
 
 use crate::offer::PlannedLaunch;

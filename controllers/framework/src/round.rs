@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use kube::{Resource, ResourceExt};
-use manifests::kinds::{Reservation, ReservationSpec, Task, VolumeObject};
+use stoa_manifests::kinds::{Reservation, ReservationSpec, Task, VolumeObject};
 
 use crate::cache::FrameworkCache;
 use crate::change::RoundChange;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use manifests::accept::{AgentScore, PlacementScores, PoolHeadroom, ScoredTask};
-use manifests::kinds::{OfferSpec, Task};
-use manifests::resources::{ResourceList, Resources};
+use stoa_manifests::accept::{AgentScore, PlacementScores, PoolHeadroom, ScoredTask};
+use stoa_manifests::kinds::{OfferSpec, Task};
+use stoa_manifests::resources::{ResourceList, Resources};
 
 use crate::{AcceptRefusal, RefusalCause};
 

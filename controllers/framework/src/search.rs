@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kube::ResourceExt;
-use manifests::kinds::{AgentChoice, Task};
-use manifests::resources::Resources;
+use stoa_manifests::kinds::{AgentChoice, Task};
+use stoa_manifests::resources::Resources;
 
 use crate::scores::unsuitable;
 use crate::{AcceptRefusal, AgentOffer, RefusalCause, TaskUnit};
@@ -440,7 +440,7 @@ pub(crate) fn no_offer() -> AcceptRefusal {
 #[cfg(test)]
 mod tests {
     use kube::ResourceExt;
-    use manifests::kinds::Task;
+    use stoa_manifests::kinds::Task;
 
     use crate::testing::{RoundBuilder, RoundOutcome};
 

@@ -17,13 +17,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::ListWatchUpdate::Item;
+use stoa_client::ListWatchUpdate::Item;
 use jiff::Timestamp;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::{Resource, ResourceExt};
-use manifests::kinds::{Framework, FrameworkSpec, Offer, Reservation, Task, TaskGroup};
-use manifests::resources::ResourceList;
-use manifests::{codec, decode};
+use stoa_manifests::kinds::{Framework, FrameworkSpec, Offer, Reservation, Task, TaskGroup};
+use stoa_manifests::resources::ResourceList;
+use stoa_manifests::{codec, decode};
 use serde_json::{Value, json};
 
 use crate::change::RoundChange;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kube::{Resource, ResourceExt};
-use manifests::accept::GangId;
-use manifests::kinds::{AgentChoice, Task};
-use manifests::ports;
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::accept::GangId;
+use stoa_manifests::kinds::{AgentChoice, Task};
+use stoa_manifests::ports;
+use stoa_manifests::resources::{Ranges, Resources};
 
 use crate::change::{LaunchChanges, RoundChange};
 use crate::effort::SearchEffort;

@@ -3,12 +3,12 @@
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 
-use client::{ListWatchUpdate, Reflector};
+use stoa_client::{ListWatchUpdate, Reflector};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::core::{DynamicObject, ObjectMeta};
 use kube::{Resource, ResourceExt};
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::{Value, json};
 
 /// A kind that [`crate::Driver::watch`] takes: a namespaced type of `k8s_openapi`, of [`crate::kinds`], or of

@@ -3,10 +3,10 @@
 //! Every write has the Agent's resourceVersion as a precondition. So one provisioner at most runs
 //! the start, and it does so once.
 
-use client::Backoff;
+use stoa_client::Backoff;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use manifests::kinds::Agent;
-use manifests::kinds::agent_group::{HOST_FINALIZER, HostProvisioning, HostState};
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::kinds::agent_group::{HOST_FINALIZER, HostProvisioning, HostState};
 use serde_json::json;
 
 use crate::message::{LentHost, ProvisionAction};
@@ -410,7 +410,7 @@ impl HostRecord {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::AgentSpec;
+    use stoa_manifests::kinds::AgentSpec;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 //! seen no change for [`LEASE_MS`], and the holder has given up before that.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::AgentGroup;
-use manifests::kinds::agent_group::{LEASE_MS, ProvisionerLease};
+use stoa_manifests::kinds::AgentGroup;
+use stoa_manifests::kinds::agent_group::{LEASE_MS, ProvisionerLease};
 use serde_json::{Value, json};
 
 const RENEW_MS: u64 = 3_000;
@@ -177,7 +177,7 @@ impl GroupLease {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::agent_group::AgentGroupSpec;
+    use stoa_manifests::kinds::agent_group::AgentGroupSpec;
 
     use super::*;
 

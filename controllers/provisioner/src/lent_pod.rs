@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorTerm, Pod, PodSpec, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::agent_group::{BORROWED, GROUP_LABEL, HostProvisioning};
-use manifests::resources::{
+use stoa_manifests::kinds::agent_group::{BORROWED, GROUP_LABEL, HostProvisioning};
+use stoa_manifests::resources::{
     CPUS, MEM, Milli, ResourceList, Resources, kubernetes_name, quantity_text,
 };
 
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     fn pod(value: &Value) -> Pod {
-        manifests::codec::from_value(value).unwrap()
+        stoa_manifests::codec::from_value(value).unwrap()
     }
 
     #[test]

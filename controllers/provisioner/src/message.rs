@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::{Agent, AgentGroup};
-use manifests::resources::ResourceList;
+use stoa_manifests::kinds::{Agent, AgentGroup};
+use stoa_manifests::resources::ResourceList;
 use serde_json::Value;
 
 use crate::status::HostStatus;

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use manifests::decode::{self, ManifestDocument, ManifestProblem};
+use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 use serde_json::{Value, json};
 
 use crate::replay::{ReplayPlan, TraceError, TraceFormat, TraceReader};

@@ -63,7 +63,7 @@ pub enum ReplayError {
     #[error("the controllers do not converge, {after} after the start")]
     NotConverging {
         /// The simulated time since the start.
-        after: manifests::duration::Span,
+        after: stoa_manifests::duration::Span,
     },
 }
 

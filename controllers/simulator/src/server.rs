@@ -11,12 +11,12 @@ mod watched;
 
 use std::fmt::Display;
 
-use controllers::effect::{BatchResponse, WriteRejection};
-use controllers::model::ObjectKey;
-use controllers::txn;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::codec;
-use manifests::kinds::group::{MEMBER_SUBRESOURCE, clear_member_spec};
+use stoa_controllers::effect::{BatchResponse, WriteRejection};
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::group::{MEMBER_SUBRESOURCE, clear_member_spec};
 use serde_json::{Value, json};
 
 pub use binding::ModelBinding;

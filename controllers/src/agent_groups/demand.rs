@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use manifests::kinds::{AgentPhase, GroupPlacement};
-use manifests::resources::{CPUS, MEM, Resources};
+use stoa_manifests::kinds::{AgentPhase, GroupPlacement};
+use stoa_manifests::resources::{CPUS, MEM, Resources};
 
 use super::notes::WaitingKey;
 use crate::allocator::Allocator;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::demand::work_on_ending_hosts;
 use crate::model::{CachedTask, ObjectKey};

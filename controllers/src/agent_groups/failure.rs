@@ -1,9 +1,9 @@
 //! Whether a host has failed: it has ended, or has not become usable in time.
 
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState};
-use manifests::kinds::recovery::HoldScope;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState};
+use stoa_manifests::kinds::recovery::HoldScope;
 
 use super::lost_hosts::hold_for_members;
 use crate::model::CachedAgent;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::kinds::agent_group::{GroupBackoff, HOST_FINALIZER, LEASE_MS, ProvisionerLease};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::agent_group::{GroupBackoff, HOST_FINALIZER, LEASE_MS, ProvisionerLease};
 
-use manifests::kinds::recovery::{HoldScope, OutageCause};
-use manifests::kinds::{AgentGroup, AgentPhase};
+use stoa_manifests::kinds::recovery::{HoldScope, OutageCause};
+use stoa_manifests::kinds::{AgentGroup, AgentPhase};
 
 use super::ScalingPass;
 use super::failure::{deadline, failure, is_starting};

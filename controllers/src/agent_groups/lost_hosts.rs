@@ -18,12 +18,12 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Taint;
-use manifests::duration::Span;
-use manifests::kinds::agent::UNREACHABLE_TAINT;
-use manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold};
-use manifests::kinds::{AgentPhase, Scheduler};
-use manifests::lifecycle::UnreachableTimeout;
-use manifests::selector::toleration_seconds;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::agent::UNREACHABLE_TAINT;
+use stoa_manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold};
+use stoa_manifests::kinds::{AgentPhase, Scheduler};
+use stoa_manifests::lifecycle::UnreachableTimeout;
+use stoa_manifests::selector::toleration_seconds;
 
 use super::ScalingPass;
 use super::group::{GroupView, MemberStage};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::explain::Explanation;
-use manifests::kinds::agent_group::HostProvisioning;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::agent_group::HostProvisioning;
 
 use super::group::{GroupBlocker, GroupView, MemberStage};
 use super::plan::CapacityPlan;

@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::resources::{CPUS, MEM, Resources};
+use stoa_manifests::resources::{CPUS, MEM, Resources};
 
 use super::demand::{Sharing, WaitingClass, displaced_units, waiting_classes};
 use super::ending_replicas::EndingReplicas;

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
 
-use manifests::kinds::recovery::HoldScope;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::resources::Resources;
 use serde_json::json;
 
 use super::group::{GroupView, MemberStage};

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::demand::Sharing;
 use crate::allocator::Allocator;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::GroupPlacement;
-use manifests::kinds::recovery::HoldScope;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::GroupPlacement;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::ScalingPass;
 use super::notes::WaitingKey;

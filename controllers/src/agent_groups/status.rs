@@ -1,9 +1,9 @@
 //! The finalizer and the status of an AgentGroup.
 
-use manifests::bundle::TransactionOperation;
-use manifests::condition::{self, Condition};
-use manifests::kinds::AgentPhase;
-use manifests::kinds::agent_group::{AgentGroupStatus, HOST_FINALIZER, HostProvisioning};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::agent_group::{AgentGroupStatus, HOST_FINALIZER, HostProvisioning};
 use serde_json::json;
 
 use super::group::{GroupBlocker, GroupView, MemberStage};

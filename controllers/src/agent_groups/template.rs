@@ -1,7 +1,7 @@
 //! What an agent of a group will be like once it is ready.
 
-use manifests::kinds::{AbilitySet, AgentPhase};
-use manifests::resources::{DISK, Milli, Ranges};
+use stoa_manifests::kinds::{AbilitySet, AgentPhase};
+use stoa_manifests::resources::{DISK, Milli, Ranges};
 
 use super::group::CachedAgentGroup;
 use crate::model::{Cacheable, CachedAgent, sum_scalars};

@@ -1,6 +1,6 @@
 //! `Accounts`: charges tasks and offers to their agent and to their pool, and notices freed capacity.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};

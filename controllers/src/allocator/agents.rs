@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Service;
-use manifests::resources::Ranges;
+use stoa_manifests::resources::Ranges;
 
 use crate::ledger::Ledger;
 use crate::model::{ObjectKey, ObjectName, RawObject};

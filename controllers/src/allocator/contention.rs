@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use crate::model::ObjectName;
 use crate::time::UnixMillis;

@@ -12,7 +12,7 @@
 
 use std::cell::OnceCell;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::Allocator;
 use crate::fairness::Contender;

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::Scheduler;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Scheduler;
 
 use self::dropped::DroppedLaunch;
 use super::accounts::Accounts;

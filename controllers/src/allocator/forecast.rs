@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::Allocator;
 use crate::ledger::ChargeOwner;

@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::kinds::{GroupPlacement, RunTerms};
-use manifests::lifecycle::TaskState;
-use manifests::resources::{Ranges, ResourceShortfall, Resources};
+use stoa_manifests::kinds::{GroupPlacement, RunTerms};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{Ranges, ResourceShortfall, Resources};
 
 use super::Allocator;
 use super::accounts::Accounts;

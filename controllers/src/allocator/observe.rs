@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
-use manifests::resources::REVOCABLE_CPUS;
+use stoa_manifests::resources::REVOCABLE_CPUS;
 
 use super::{Allocator, outdated, reservations, volumes};
 use crate::effect::{QueuedWrite, WriteOutcome};

@@ -14,8 +14,8 @@ mod write_results;
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::accounts::{Accounts, charge_target};
 use super::pending_bindings::PendingBindings;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Toleration;
-use manifests::duration::Span;
-use manifests::kinds::Scheduler;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Scheduler;
 
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, is_within};

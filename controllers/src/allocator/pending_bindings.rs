@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::RunTerms;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::RunTerms;
+use stoa_manifests::resources::Resources;
 
 use super::accounts::Accounts;
 use crate::effect::{QueuedWrite, WriteLane, WriteOutcome, WriteTag};

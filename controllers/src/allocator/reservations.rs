@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::accounts::Accounts;
 use super::offers::OfferTracker;

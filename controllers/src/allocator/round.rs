@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::resources::Resources;
 
 use self::binding::BindFailure;
 use super::Allocator;

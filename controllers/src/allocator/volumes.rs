@@ -1,6 +1,6 @@
 //! Charges the disk space of Volumes to their agents and pools.
 
-use manifests::resources::{DISK, Resources};
+use stoa_manifests::resources::{DISK, Resources};
 
 use super::accounts::Accounts;
 use super::offers::OfferTracker;

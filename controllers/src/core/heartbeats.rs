@@ -1,8 +1,8 @@
 //! Dispatches a report of heartbeats: first to the recovery state, then to what depends on it.
 
-use manifests::duration::Span;
-use manifests::kinds::recovery::OUTAGE_MIN_MS;
-use manifests::wire::HeartbeatAges;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::OUTAGE_MIN_MS;
+use stoa_manifests::wire::HeartbeatAges;
 
 use super::ControllerCore;
 use crate::event::Event;

@@ -1,6 +1,6 @@
 //! Responds to a server that is about to commit accepts.
 
-use manifests::accept::{
+use stoa_manifests::accept::{
     AcceptRefusal, LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, RefusalCause,
     unsuitable,
 };

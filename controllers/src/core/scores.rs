@@ -7,9 +7,9 @@ mod scorer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::accept::{PlacementScores, ScoredTask};
-use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use stoa_manifests::accept::{PlacementScores, ScoredTask};
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::resources::Resources;
 
 use self::capacity::ChoosableCapacity;
 use self::scorer::ClassScorer;

@@ -1,6 +1,6 @@
 //! Tasks with claims or host ports, whose objects arrive on separate watches in any order.
 
-use manifests::resources::DISK;
+use stoa_manifests::resources::DISK;
 use serde_json::{Value, json};
 
 use super::*;

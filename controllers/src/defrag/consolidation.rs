@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
-use manifests::resources::Ratio;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::resources::Ratio;
 
 use super::{AGENTS_MAX, DefragMove, DefragSearch};
 use crate::model::{CachedTask, ObjectKey, ObjectName};

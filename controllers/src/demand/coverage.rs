@@ -1,6 +1,6 @@
 //! `OfferCoverage`: which waiting units fit in a framework's offers, by the check that an accept must pass.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::{Ledger, StarvedId};
 use crate::model::ObjectName;

@@ -5,9 +5,9 @@
 //! that it will respond: tasks were evicted for the offer, its pending tasks fit the offer and it is alive, or
 //! it has never launched a task much sooner.
 
-use manifests::duration::Span;
-use manifests::kinds::DemandSource;
-use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::DemandSource;
+use stoa_manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 
 use super::{Demands, OwnerDemand};
 use crate::model::ObjectKey;

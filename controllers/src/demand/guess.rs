@@ -1,8 +1,8 @@
 //! Guesses the size of the next task of a framework that has launched none. An offer of at least
 //! the true size is enough, so the guess is the most that the framework is entitled to on one agent.
 
-use manifests::kinds::DemandSource;
-use manifests::resources::{CPUS, MEM, Milli, Resources};
+use stoa_manifests::kinds::DemandSource;
+use stoa_manifests::resources::{CPUS, MEM, Milli, Resources};
 
 use super::placeholders::DemandView;
 use crate::ledger::{is_within, self_and_ancestors};

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::duration::Span;
-use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
+use stoa_manifests::resources::Resources;
 
 use super::coverage::OfferedSlot;
 use crate::ledger::Ledger;

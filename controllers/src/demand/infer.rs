@@ -13,8 +13,8 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::DemandSource;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::DemandSource;
+use stoa_manifests::resources::Resources;
 
 use super::coverage::{OfferCoverage, OfferedSlot};
 use super::history::OfferHistory;

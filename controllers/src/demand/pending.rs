@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::DemandSource;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::DemandSource;
 
 use super::OwnerDemand;
 use super::infer::{Inference, WAITING_MAX};

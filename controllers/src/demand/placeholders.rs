@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use manifests::kinds::{self, DemandSource, Scheduler};
-use manifests::resources::Resources;
+use stoa_manifests::kinds::{self, DemandSource, Scheduler};
+use stoa_manifests::resources::Resources;
 use smol_str::format_smolstr;
 
 use super::pending::PendingDemand;

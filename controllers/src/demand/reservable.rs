@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::{Ledger, is_within, self_and_ancestors};
 use crate::model::{CachedReservation, Period};

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Toleration;
-use manifests::duration::Span;
-use manifests::kinds::{self, Constraint, ConstraintOperator};
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{self, Constraint, ConstraintOperator};
+use stoa_manifests::resources::Resources;
 
 use super::placeholders::{DemandView, Wanted, template};
 use super::{Demands, GuaranteeHeadroom};

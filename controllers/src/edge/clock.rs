@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use crate::time::UnixMillis;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::Api;
+use stoa_client::Api;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::ListParams;
 use kube::{Client, Error};
-use manifests::bundle::TransactionOperation;
+use stoa_manifests::bundle::TransactionOperation;
 use tokio::sync::mpsc;
 
 use super::clock::wall_now;

@@ -7,10 +7,10 @@
 //! later, the Lease version no longer matches and the server rejects the transaction.
 
 use kube::Client;
-use manifests::bundle::{
+use stoa_manifests::bundle::{
     TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
-use manifests::wire::CONTROLLERS_LEASE;
+use stoa_manifests::wire::CONTROLLERS_LEASE;
 use serde_json::json;
 
 use super::send::{Deposed, submit};

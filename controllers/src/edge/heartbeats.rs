@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kube::Client;
-use manifests::wire::HeartbeatAges;
+use stoa_manifests::wire::HeartbeatAges;
 use tokio::sync::watch;
 
 use super::watch::Inbox;

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};
 use kube::{Client, Error};
-use manifests::wire::DELETING_CONTROLLER;
+use stoa_manifests::wire::DELETING_CONTROLLER;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -160,7 +160,7 @@ async fn list_remaining(api: &Api<DynamicObject>) -> Result<RemainingObjects, Er
 
 /// Removes the `kubernetes` finalizer, as kube-controller-manager does. Other finalizers stay.
 async fn finalize(client: &Client, namespace: &str) -> Result<(), Error> {
-    let api = client::Api::<Namespace>::all(client.clone());
+    let api = stoa_client::Api::<Namespace>::all(client.clone());
     let mut tries = 0;
     loop {
         let Some(mut object) = api.get_opt(namespace).await? else {

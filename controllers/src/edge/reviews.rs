@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
-use manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
+use stoa_manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 

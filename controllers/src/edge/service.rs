@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::ObjectWatcher;
-use client::transaction::controller_path;
+use stoa_client::ObjectWatcher;
+use stoa_client::transaction::controller_path;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kube::Client;
-use manifests::duration::Span;
-use manifests::kinds::Task;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -4,9 +4,9 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use client::{Backoff, ListWatchUpdate, ObjectSource, ObjectWatcher};
+use stoa_client::{Backoff, ListWatchUpdate, ObjectSource, ObjectWatcher};
 use kube::{Client, Resource};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::{unconstrained, yield_now};

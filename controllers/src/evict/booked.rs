@@ -1,8 +1,8 @@
 //! Which tasks are evicted for the start of a reservation, and what the others leave.
 
-use manifests::duration::Span;
-use manifests::kinds::PlannedAgent;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::PlannedAgent;
+use stoa_manifests::resources::Resources;
 
 use super::restarts_elsewhere;
 use crate::ledger::{AgentAccount, Booking};

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::explain::{Cause, Refused};
-use manifests::feasibility::maintenance_conflict;
-use manifests::resources::{Milli, Ratio, ResourceShortfall, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::{Cause, Refused};
+use stoa_manifests::feasibility::maintenance_conflict;
+use stoa_manifests::resources::{Milli, Ratio, ResourceShortfall, Resources};
 
 use super::obstacle_text::describe_obstacle;
 use crate::allocator::Allocator;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::explain::{Cause, Explanation};
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::{Cause, Explanation};
 
 use crate::model::ObjectKey;
 use crate::queue::{QueuePosition, SchedulingQueue, TaskClass};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::explain::{Explanation, PlannedRun};
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::{Explanation, PlannedRun};
 
 use crate::allocator::{Allocator, PlannedStart, StartForecast};
 use crate::model::ObjectKey;

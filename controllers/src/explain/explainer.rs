@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use manifests::duration::Span;
-use manifests::explain::Explanation;
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
 use super::class_explanations::{ClassExplanations, ClassKey, matches_class};

@@ -1,7 +1,7 @@
 //! Explains a task that waits for its external scheduler, and not for capacity.
 
-use manifests::explain::Explanation;
-use manifests::kinds::Scheduler;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::Scheduler;
 
 use crate::model::CachedFramework;
 use crate::object_cache::ObjectCache;

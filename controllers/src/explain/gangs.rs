@@ -1,7 +1,7 @@
 //! What a gang needs besides capacity.
 
-use manifests::explain::Explanation;
-use manifests::kinds::PodGang;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::PodGang;
 
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use manifests::explain::{Cause, Explanation, HeldCapacity};
-use manifests::kinds::recovery::HoldScope;
-use manifests::kinds::{DemandSource, Preemption};
-use manifests::resources::{Resources, amount_text};
+use stoa_manifests::explain::{Cause, Explanation, HeldCapacity};
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::kinds::{DemandSource, Preemption};
+use stoa_manifests::resources::{Resources, amount_text};
 
 use super::agent_scan::ScanRequest;
 use super::explainer::ExplainContext;

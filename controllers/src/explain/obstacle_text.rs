@@ -1,7 +1,7 @@
 //! Maps a placement obstacle to its cause and its user-facing text.
 
-use manifests::explain::Cause;
-use manifests::feasibility::Infeasibility;
+use stoa_manifests::explain::Cause;
+use stoa_manifests::feasibility::Infeasibility;
 
 use crate::allocator::Allocator;
 use crate::ledger::SoftHoldOwner;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use manifests::explain::{Cause, Explanation};
-use manifests::resources::{Milli, Resources, amount_text};
+use stoa_manifests::explain::{Cause, Explanation};
+use stoa_manifests::resources::{Milli, Resources, amount_text};
 
 use super::agent_scan::ScanRequest;
 use super::explainer::ExplainContext;

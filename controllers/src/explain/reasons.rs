@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use manifests::explain::{Cause, Explanation, Refused};
-use manifests::resources::Resources;
+use stoa_manifests::explain::{Cause, Explanation, Refused};
+use stoa_manifests::resources::Resources;
 
 use super::agent_scan::{AgentRemedy, AgentScan, ScanRequest, ScanResult};
 use super::explainer::ExplainContext;

@@ -1,6 +1,6 @@
 //! Explains why a task waits for the Reservation that it names.
 
-use manifests::explain::{Cause, Explanation};
+use stoa_manifests::explain::{Cause, Explanation};
 
 use super::obstacle_text::describe_pool;
 use super::summary::{never, single_cause};

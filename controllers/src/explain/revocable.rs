@@ -1,6 +1,6 @@
 //! Says why a task that may have revocable CPUs does not get them.
 
-use manifests::resources::{CPUS, REVOCABLE_CPUS};
+use stoa_manifests::resources::{CPUS, REVOCABLE_CPUS};
 
 use super::agent_scan::ScanRequest;
 use super::explainer::ExplainContext;

@@ -1,9 +1,9 @@
 //! Condenses the per-agent results into a one-line summary and a hint about what the task is
 //! waiting for.
 
-use manifests::explain::{Cause, Explanation, Refused};
-use manifests::resources::Ratio;
-use manifests::resources::Resources;
+use stoa_manifests::explain::{Cause, Explanation, Refused};
+use stoa_manifests::resources::Ratio;
+use stoa_manifests::resources::Resources;
 
 use super::agent_scan::{AgentRemedy, ClosestAgent};
 

@@ -1,7 +1,7 @@
 //! Measures the explainer's cost in steps: the number of tasks, classes and agents examined.
 
-use manifests::duration::Span;
-use manifests::explain::Explanation;
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::Explanation;
 use serde_json::{Value, json};
 
 use super::summary::summarise;

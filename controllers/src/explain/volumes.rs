@@ -1,10 +1,10 @@
 //! Explains why a task waits for a claim, or for the agent that has its volume.
 
-use manifests::explain::{Cause, Explanation};
-use manifests::feasibility::tolerates_cordon;
-use manifests::kinds::AgentPhase;
-use manifests::resources::{DISK, Milli};
-use manifests::storage::VOLUME_NAMESPACE;
+use stoa_manifests::explain::{Cause, Explanation};
+use stoa_manifests::feasibility::tolerates_cordon;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::resources::{DISK, Milli};
+use stoa_manifests::storage::VOLUME_NAMESPACE;
 
 use super::summary::{never, single_cause};
 use crate::model::{ClaimLocation, ObjectKey, TaskShape};

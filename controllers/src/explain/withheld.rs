@@ -1,7 +1,7 @@
 //! Computes a framework's `AgentsWithheld` condition: the agents that it is not offered because its last
 //! dropped launch would be dropped there again. `stoa why` prints it.
 
-use manifests::condition::{self, Condition};
+use stoa_manifests::condition::{self, Condition};
 
 use super::notes;
 use crate::allocator::ExternalFrameworks;

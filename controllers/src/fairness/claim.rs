@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use super::Shares;
 use super::order::ShareBasis;

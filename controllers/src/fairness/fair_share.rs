@@ -3,8 +3,8 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use manifests::entitlement::{WeightedPool, entitlements};
-use manifests::resources::{CPUS, Resources};
+use stoa_manifests::entitlement::{WeightedPool, entitlements};
+use stoa_manifests::resources::{CPUS, Resources};
 
 use super::Shares;
 use super::sum::to_milli;

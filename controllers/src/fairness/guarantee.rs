@@ -1,6 +1,6 @@
 //! Guarantees: which requests fit within one, and what is withheld from other pools for it.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::Shares;
 use super::node::PoolNode;

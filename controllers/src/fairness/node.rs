@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::claim::{DrfClaim, NextRequest};
 use super::order::{DrfOrder, ShareBasis};

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 
 use foldhash::HashMap;
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use super::claim::{DrfClaim, DrfRank};
 use super::sum::ExactSum;
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     fn resources(text: &str) -> Resources {
-        let list: manifests::resources::ResourceList = text.parse().unwrap();
+        let list: stoa_manifests::resources::ResourceList = text.parse().unwrap();
         list.exact().unwrap()
     }
 

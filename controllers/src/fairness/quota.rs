@@ -1,7 +1,7 @@
 //! Limits. A limit caps the allocation of a pool's subtree. Resources that preemption holds for
 //! pending tasks count as allocated.
 
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::resources::{Milli, Resources};
 
 use super::Shares;
 use super::node::PoolNode;

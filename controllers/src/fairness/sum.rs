@@ -2,7 +2,7 @@
 //! saturates at the largest amount that an object may specify, so a subtraction after saturation
 //! would be wrong.
 
-use manifests::resources::{Milli, Resources, ScalarMap};
+use stoa_manifests::resources::{Milli, Resources, ScalarMap};
 
 use crate::model::ObjectName;
 

@@ -227,7 +227,7 @@ impl NaiveShares {
 
 fn pool(name: &str, quota: &TestQuota) -> Arc<CachedPool> {
     let kind =
-        manifests::kinds::ResourcePool::new(name, manifests::kinds::ResourcePoolSpec::default());
+        stoa_manifests::kinds::ResourcePool::new(name, stoa_manifests::kinds::ResourcePoolSpec::default());
     let mut pool = <CachedPool as crate::model::Cacheable>::parse(kind, UnixMillis::EPOCH);
     pool.weight_milli = quota.weight * 1_000;
     pool.priority = quota.priority;

@@ -4,8 +4,8 @@
 //! cluster. A pool's average is stored in its status, from which the next leader continues.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::duration::Span;
-use manifests::kinds::pool::{AverageUsage, PastUsage};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::pool::{AverageUsage, PastUsage};
 
 use super::Shares;
 use super::order::ShareBasis;
@@ -111,7 +111,7 @@ fn to_float(amount: u128) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::{Milli, Resources};
+    use stoa_manifests::resources::{Milli, Resources};
 
     use super::*;
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::node::PoolNode;
 use super::{Shares, parent_of};

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::resources::{Ranges, Resources};
 
 pub(crate) use self::volumes::VolumeCharge;
 use self::volumes::VolumeCharges;
@@ -405,7 +405,7 @@ mod tests {
     use crate::time::UnixMillis;
 
     fn resources(text: &str) -> Resources {
-        text.parse::<manifests::resources::ResourceList>()
+        text.parse::<stoa_manifests::resources::ResourceList>()
             .unwrap()
             .exact()
             .unwrap()

@@ -1,7 +1,7 @@
 //! `Booking`: resources of an agent that a reservation will hold from a later time. They are not
 //! charged. Only tasks that will be gone by then may take them.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{AgentAccount, Ledger};
 use crate::model::{CachedReservation, ObjectKey, ObjectName, Period};

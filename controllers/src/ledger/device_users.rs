@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::kinds::gpu::{GpuCard, GpuDemand, GpuHealth, can_serve};
+use stoa_manifests::kinds::gpu::{GpuCard, GpuDemand, GpuHealth, can_serve};
 
 use crate::model::{CachedTask, CsiClaim, TaskShape};
 

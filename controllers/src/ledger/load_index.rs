@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::resources::{GPUS, REVOCABLE_CPUS, Ratio, Resources};
+use stoa_manifests::resources::{GPUS, REVOCABLE_CPUS, Ratio, Resources};
 
 use super::AgentAccount;
 use crate::model::InternedMap;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::sum::ClusterTotal;
 use super::{AgentAccount, Ledger, ResourceSource, is_within, self_and_ancestors};

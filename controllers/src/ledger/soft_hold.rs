@@ -1,8 +1,8 @@
 //! `SoftHold`: free capacity on an agent that only some tasks may take. Unlike a reservation it is
 //! not charged, and it may exceed what is free.
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::{AgentAccount, Ledger};
 use crate::model::{ObjectKey, ObjectName};

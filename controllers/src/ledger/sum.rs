@@ -1,6 +1,6 @@
 //! `ClusterTotal`: the sum of scalar resources over many agents, updated incrementally.
 
-use manifests::resources::{Milli, REVOCABLE_CPUS, Resources, ScalarMap};
+use stoa_manifests::resources::{Milli, REVOCABLE_CPUS, Resources, ScalarMap};
 
 /// The sum of scalar resources over many agents.
 #[derive(Clone, Debug, Default)]

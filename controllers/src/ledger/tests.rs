@@ -1,6 +1,6 @@
 //! Checks that the incrementally updated aggregates match a full recomputation.
 
-use manifests::resources::{ResourceList, Resources};
+use stoa_manifests::resources::{ResourceList, Resources};
 
 use super::*;
 use crate::time::UnixMillis;

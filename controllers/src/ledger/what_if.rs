@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::resources::{Ranges, Resources};
 
 use super::{AgentAccount, ChargeOwner, Ledger, ResourceSource, split_by_source};
 use crate::model::{

@@ -1,7 +1,7 @@
 //! Saturating addition of resources. A cluster total may exceed the largest amount that one object
 //! may specify.
 
-use manifests::resources::{CPUS, MEM, Milli, Resources};
+use stoa_manifests::resources::{CPUS, MEM, Milli, Resources};
 
 /// Returns the sum of the scalars. Ports are dropped, since they cannot be summed across agents.
 pub(crate) fn sum_scalars<'a>(parts: impl IntoIterator<Item = &'a Resources>) -> Resources {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Toleration;
-use manifests::duration::Span;
-use manifests::kinds::framework::ReleaseReason;
-use manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand};
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::framework::ReleaseReason;
+use stoa_manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand};
+use stoa_manifests::resources::Resources;
 use serde_json::Value;
 
 use super::from::{exact_resources, key, meta};

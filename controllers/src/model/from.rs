@@ -8,12 +8,12 @@ mod topology;
 pub(crate) use task::listed::TaskListParser;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::duration::Span;
-use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
-use manifests::kinds::gpu::GpuCard;
-use manifests::kinds::{self, AbilitySet};
-use manifests::resources::{CPUS, ResourceList, Resources, canonical};
-use manifests::resources::{GPUS, Milli};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
+use stoa_manifests::kinds::gpu::GpuCard;
+use stoa_manifests::kinds::{self, AbilitySet};
+use stoa_manifests::resources::{CPUS, ResourceList, Resources, canonical};
+use stoa_manifests::resources::{GPUS, Milli};
 
 use self::disruption::allows_consolidation;
 use super::{
@@ -313,7 +313,7 @@ impl Cacheable for CachedAgent {
             member: kind.spec.group.map(|origin| {
                 Box::new(GroupHost {
                     group: origin.name.into(),
-                    is_held: manifests::restore::is_held(&kind.metadata),
+                    is_held: stoa_manifests::restore::is_held(&kind.metadata),
                     allows_consolidation: allows_consolidation(&kind.metadata) != Some(false),
                     is_consolidating: is_consolidating(&kind.metadata),
                     resources: exact_resources(&origin.resources),

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use manifests::condition::Condition;
-use manifests::duration::Span;
-use manifests::feasibility::AgentProperties;
-use manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
-use manifests::kinds::agent_group::{HostProvisioning, HostState, is_borrowed};
-use manifests::kinds::pool::BidBudget;
-use manifests::kinds::{
+use stoa_manifests::condition::Condition;
+use stoa_manifests::duration::Span;
+use stoa_manifests::feasibility::AgentProperties;
+use stoa_manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
+use stoa_manifests::kinds::agent_group::{HostProvisioning, HostState, is_borrowed};
+use stoa_manifests::kinds::pool::BidBudget;
+use stoa_manifests::kinds::{
     AgentPhase, Drain, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption, QueuePolicy,
     RunTime, Strategy, TaskGroupSpec, TaskGroupStatus,
 };
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::resources::{Milli, Resources};
 
 use super::{
     CachedReservation, CachedTask, DeclaredTasks, Dependant, HasMeta, ObjectKey, ObjectName,
@@ -111,7 +111,7 @@ pub struct CachedPool {
     /// The namespaces that may use this pool and its descendants. Empty if the pool lists none.
     pub namespaces: Vec<String>,
     /// Status as stored.
-    pub status: manifests::kinds::ResourcePoolStatus,
+    pub status: stoa_manifests::kinds::ResourcePoolStatus,
 }
 
 /// A parsed TaskGroup.
@@ -158,7 +158,7 @@ impl CachedGroup {
 }
 
 /// A cached Volume.
-pub(crate) type CachedVolume = super::RawObject<manifests::kinds::VolumeObject>;
+pub(crate) type CachedVolume = super::RawObject<stoa_manifests::kinds::VolumeObject>;
 
 /// A parsed Offer.
 #[derive(Clone, Debug, PartialEq)]
@@ -184,7 +184,7 @@ pub struct CachedOffer {
     /// For an offer with several sources: the reserved part of `resources`.
     pub reserved: ReservedParts,
     /// The Reservations and Volumes that took resources of the offer.
-    pub conversions: Vec<manifests::kinds::Conversion>,
+    pub conversions: Vec<stoa_manifests::kinds::Conversion>,
     /// Expiry time, if any.
     pub expires_at: Option<UnixMillis>,
     /// Lifecycle phase.
@@ -223,11 +223,11 @@ pub struct CachedAgent {
     /// The agent's own attributes, which offers list.
     pub offered_attributes: BTreeMap<String, String>,
     /// The features that the agent supports.
-    pub abilities: manifests::kinds::AbilitySet,
+    pub abilities: stoa_manifests::kinds::AbilitySet,
     /// Its GPUs, if it reports them.
-    pub gpu_cards: Vec<manifests::kinds::gpu::GpuCard>,
+    pub gpu_cards: Vec<stoa_manifests::kinds::gpu::GpuCard>,
     /// The CSI plugins that respond on the agent.
-    pub csi_plugins: Vec<manifests::kinds::CsiPlugin>,
+    pub csi_plugins: Vec<stoa_manifests::kinds::CsiPlugin>,
     /// Taints.
     pub taints: Vec<Taint>,
     /// Set while the agent is being drained.
@@ -318,7 +318,7 @@ impl CachedAgent {
 
     /// Returns the agent's plugin of a CSI driver.
     #[must_use]
-    pub(crate) fn csi_plugin(&self, driver: &str) -> Option<&manifests::kinds::CsiPlugin> {
+    pub(crate) fn csi_plugin(&self, driver: &str) -> Option<&stoa_manifests::kinds::CsiPlugin> {
         self.csi_plugins
             .iter()
             .find(|plugin| plugin.driver == driver)
@@ -331,7 +331,7 @@ impl CachedAgent {
             && self
                 .taints
                 .iter()
-                .any(|taint| taint.key == manifests::kinds::OUT_OF_SERVICE_TAINT)
+                .any(|taint| taint.key == stoa_manifests::kinds::OUT_OF_SERVICE_TAINT)
     }
 
     /// Whether the agent sends heartbeats and has not announced a shutdown.

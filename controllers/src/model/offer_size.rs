@@ -1,6 +1,6 @@
 //! The smallest offer that a framework takes.
 
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::resources::{Milli, Resources};
 
 use super::CachedFramework;
 

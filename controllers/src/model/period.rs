@@ -1,7 +1,7 @@
 //! `Period`: the time during which a reservation holds its resources.
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use crate::time::UnixMillis;
 
@@ -71,7 +71,7 @@ impl Period {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::{CPUS, Milli};
+    use stoa_manifests::resources::{CPUS, Milli};
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
-use manifests::selector::LabelOperator;
-use manifests::{stored_bytes, task_quota};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
+use stoa_manifests::selector::LabelOperator;
+use stoa_manifests::{stored_bytes, task_quota};
 
 use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
 use crate::time::UnixMillis;

@@ -51,7 +51,7 @@ where
 
     fn parse(object: K, _now: UnixMillis) -> Self {
         let is_derived = K::kind(&()) == "Volume"
-            && manifests::derived::has_persistent_volume_owner(object.meta());
+            && stoa_manifests::derived::has_persistent_volume_owner(object.meta());
         Self {
             key: from::key(object.meta()),
             meta: from::meta(object.meta()).without_owners_if(is_derived),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::ReservationStatus;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::ReservationStatus;
+use stoa_manifests::resources::Resources;
 
 use super::{CachedMeta, ObjectKey, ObjectName, Period, is_within};
 use crate::time::UnixMillis;

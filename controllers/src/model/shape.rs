@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorTerm, PodAffinityTerm, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::kinds::gpu::GpuDemand;
-use manifests::kinds::{AbilitySet, Constraint, ReservationAffinity};
-use manifests::ports::{HostPortRequest, HostSocket};
-use manifests::resources::Resources;
-use manifests::selector::matches_labels;
+use stoa_manifests::kinds::gpu::GpuDemand;
+use stoa_manifests::kinds::{AbilitySet, Constraint, ReservationAffinity};
+use stoa_manifests::ports::{HostPortRequest, HostSocket};
+use stoa_manifests::resources::Resources;
+use stoa_manifests::selector::matches_labels;
 
 use super::{CachedTask, ObjectKey, ObjectName};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::{ClaimReference, Eviction};
-use manifests::lifecycle::{TaskState, UnreachableTimeout};
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{ClaimReference, Eviction};
+use stoa_manifests::lifecycle::{TaskState, UnreachableTimeout};
+use stoa_manifests::resources::{Milli, Resources};
 
 use super::{CachedMeta, Dependant, HasLabels, ObjectKey, ObjectName, TaskShape};
 use crate::time::UnixMillis;

@@ -1,7 +1,7 @@
 //! How long a task holds its resources: by its estimate, by its limits, or until it is evicted.
 
-use manifests::duration::Span;
-use manifests::kinds::{DEFAULT_GRACE, Eviction, RunTime};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{DEFAULT_GRACE, Eviction, RunTime};
 
 use super::CachedTask;
 use crate::time::UnixMillis;

@@ -3,7 +3,7 @@
 //! A partition is noticed only after two intervals between heartbeats. A timeout that ends meanwhile
 //! must not take effect, so a decision that rests on silence waits for heartbeats after its deadline.
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use crate::time::UnixMillis;
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use manifests::task_quota::user_share;
+use stoa_manifests::task_quota::user_share;
 
 use super::{ExceededQuota, ObjectCache, ObjectDelta};
 use crate::model::{CachedQuota, CachedTask, ObjectKey, ObjectName};

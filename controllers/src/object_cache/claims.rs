@@ -8,11 +8,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use manifests::csi::{self, PROVISIONING_ANNOTATION, SELECTED_NODE_ANNOTATION};
-use manifests::kinds::ClaimReference;
-use manifests::resources::{DISK, Milli, Resources};
-use manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms, lost_advice};
-use manifests::storage::{self, LOCAL_DRIVER, NO_PROVISIONER, VOLUME_NAMESPACE};
+use stoa_manifests::csi::{self, PROVISIONING_ANNOTATION, SELECTED_NODE_ANNOTATION};
+use stoa_manifests::kinds::ClaimReference;
+use stoa_manifests::resources::{DISK, Milli, Resources};
+use stoa_manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms, lost_advice};
+use stoa_manifests::storage::{self, LOCAL_DRIVER, NO_PROVISIONER, VOLUME_NAMESPACE};
 
 use super::{CacheChange, ObjectCache};
 use crate::model::{

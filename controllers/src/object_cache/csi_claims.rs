@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::resources::Milli;
-use manifests::{csi, storage};
+use stoa_manifests::resources::Milli;
+use stoa_manifests::{csi, storage};
 
 use super::ObjectCache;
 use crate::model::ObjectKey;

@@ -1,6 +1,6 @@
 //! Keeps the pending tasks of a TaskGroup out of the queue while the group waits for a parent.
 
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{CacheChange, ObjectCache};
 use crate::model::{CachedTask, Dependant};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use foldhash::HashMap;
-use manifests::duration::Span;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{ObjectCache, ObjectDelta};
 use crate::model::{CachedTask, ObjectKey, ObjectName};

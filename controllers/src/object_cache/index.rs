@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use client::index::SelectorIndex;
+use stoa_client::index::SelectorIndex;
 use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Toleration;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};
 use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName};

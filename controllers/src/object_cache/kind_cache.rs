@@ -5,9 +5,9 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::ListWatchUpdate;
-use client::index::IndexTerm;
-use manifests::codec;
+use stoa_client::ListWatchUpdate;
+use stoa_client::index::IndexTerm;
+use stoa_manifests::codec;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

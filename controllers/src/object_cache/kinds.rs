@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -15,7 +15,7 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, CSIStorageCapacity, StorageClass, VolumeAttachment,
 };
 use kube::Resource;
-use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
+use stoa_manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
 
 use super::agent_contact::AgentContact;
@@ -49,7 +49,7 @@ macro_rules! table {
             groups: Group = CachedGroup,
             jobs: Job = CachedJob,
             reservations: Reservation = CachedReservation,
-            volumes: Volume = RawObject<manifests::kinds::VolumeObject>,
+            volumes: Volume = RawObject<stoa_manifests::kinds::VolumeObject>,
             claims: Claim = RawObject<PersistentVolumeClaim>,
             persistent_volumes: PersistentVolume = RawObject<PersistentVolume>,
             storage_classes: StorageClass = RawObject<StorageClass>,
@@ -58,7 +58,7 @@ macro_rules! table {
             attachments: Attachment = RawObject<VolumeAttachment>,
             offers: Offer = CachedOffer,
             agents: Agent = CachedAgent,
-            agent_groups: AgentGroup = RawObject<manifests::kinds::AgentGroup>,
+            agent_groups: AgentGroup = RawObject<stoa_manifests::kinds::AgentGroup>,
             daemon_sets: DaemonSet = RawObject<DaemonSet>,
             leases: Lease = RawObject<Lease>,
             budgets: Budget = RawObject<PodDisruptionBudget>,

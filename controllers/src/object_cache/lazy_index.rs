@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use client::index::{IndexTerm, RelationIndex};
+use stoa_client::index::{IndexTerm, RelationIndex};
 
 use super::ObjectDelta;
 use crate::model::{CacheKey, HasLabels, HasMeta};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{ObjectCache, ObjectDelta};
 use crate::model::{CachedTask, ObjectKey};

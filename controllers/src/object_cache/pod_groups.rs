@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use manifests::lifecycle::TaskState;
-use manifests::pod_group::{GangPod, started_count};
-use manifests::workload::JOB_UID_LABEL;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::pod_group::{GangPod, started_count};
+use stoa_manifests::workload::JOB_UID_LABEL;
 
 use super::ObjectCache;
 use crate::model::CachedTask;

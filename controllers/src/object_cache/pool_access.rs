@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
-use manifests::kinds::pool::POOLS_ANNOTATION;
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};
 use crate::model::{

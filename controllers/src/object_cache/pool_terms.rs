@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::{QueuePolicy, RunTerms, RunTime};
+use stoa_manifests::kinds::{QueuePolicy, RunTerms, RunTime};
 
 use super::ObjectCache;
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, self_and_ancestors};

@@ -2,8 +2,8 @@
 //! enforces them. The allocator only avoids the offers, bindings and evictions that it would make useless.
 
 use foldhash::HashMap;
-use manifests::resources::{CPUS, MEM, Milli, Resources};
-use manifests::task_quota::COUNT_ENTRY;
+use stoa_manifests::resources::{CPUS, MEM, Milli, Resources};
+use stoa_manifests::task_quota::COUNT_ENTRY;
 
 use super::{ObjectCache, ObjectDelta};
 use crate::model::{CachedQuota, CachedTask, ObjectKey, ObjectName, QuotaEntry, TaskMeasure};

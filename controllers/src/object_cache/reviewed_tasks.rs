@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 
 use super::ObjectCache;
 use crate::model::{Cacheable, CachedTask};

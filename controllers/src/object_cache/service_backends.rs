@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
-use manifests::selector::selector_of;
+use stoa_manifests::selector::selector_of;
 
 use super::{CacheChange, ObjectCache};
 use crate::model::{CachedTask, ObjectKey, RawObject, TaskShape};

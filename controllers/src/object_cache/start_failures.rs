@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use foldhash::HashMap;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::{ObjectCache, ObjectDelta};
 use crate::model::{CachedTask, ObjectKey, ObjectName, StartOutcome};

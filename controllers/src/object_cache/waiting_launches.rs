@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use manifests::resources::Ranges;
+use stoa_manifests::resources::Ranges;
 
 use super::index::unlink;
 use super::{ObjectCache, ObjectDelta, QuotaUsage};

@@ -1,6 +1,6 @@
 //! Batches, rejections and lanes.
 
-use manifests::bundle::{TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{TransactionTarget, TransactionVerb};
 
 use super::*;
 use crate::model::ObjectKey;

@@ -1,7 +1,7 @@
 //! What an agent of another cluster does not take, even if the task tolerates its taint.
 
-use manifests::kinds::ConstraintOperator;
-use manifests::kinds::agent_group::GROUP_LABEL;
+use stoa_manifests::kinds::ConstraintOperator;
+use stoa_manifests::kinds::agent_group::GROUP_LABEL;
 
 use super::{PlacementObstacle, PlacementRequest};
 use crate::model::CachedAgent;

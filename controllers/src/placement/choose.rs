@@ -6,8 +6,8 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use manifests::kinds::{ConstraintOperator, Strategy};
-use manifests::resources::Ratio;
+use stoa_manifests::kinds::{ConstraintOperator, Strategy};
+use stoa_manifests::resources::Ratio;
 
 use super::scoring::{min_penalty, penalty};
 use super::{PlacementRequest, check_fit};

@@ -88,6 +88,6 @@ fn missing_driver<'a>(location: &'a ClaimLocation, agent: &CachedAgent) -> Optio
     missing.find_map(|requirement| {
         requirement
             .key
-            .strip_prefix(&manifests::csi::driver_label(""))
+            .strip_prefix(&stoa_manifests::csi::driver_label(""))
     })
 }

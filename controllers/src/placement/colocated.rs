@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use manifests::kinds::Scheduler;
-use manifests::ports::HostPortRequest;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::ports::HostPortRequest;
+use stoa_manifests::resources::Resources;
 
 use super::{HoldBypass, PlacementRequest, TopologyDomain};
 use crate::model::{CachedPool, CachedTask, ObjectName, ReservedParts, TaskShape};

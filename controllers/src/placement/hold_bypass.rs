@@ -1,7 +1,7 @@
 //! `HoldBypass`: which of the capacity that is kept free a request may take.
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::{AgentAccount, SoftHold, SoftHoldOwner, StarvedId, is_within};
 use crate::time::UnixMillis;

@@ -1,8 +1,8 @@
 //! Which of a request's static host ports are taken on an agent. The ledger charges numbers, but two
 //! tasks can share a number if they use it with different protocols or addresses.
 
-use manifests::ports::HostSocket;
-use manifests::resources::Ranges;
+use stoa_manifests::ports::HostSocket;
+use stoa_manifests::resources::Ranges;
 
 use super::PlacementRequest;
 use crate::ledger::{AgentAccount, ChargeOwner};

@@ -1,9 +1,9 @@
 //! `PlacementObstacle`: why a request cannot be placed on an agent.
 
-use manifests::accept::{RefusalCause, unsuitable};
-use manifests::feasibility::Infeasibility;
-use manifests::kinds::gpu::{GpuDemand, GpuSelector};
-use manifests::resources::Ranges;
+use stoa_manifests::accept::{RefusalCause, unsuitable};
+use stoa_manifests::feasibility::Infeasibility;
+use stoa_manifests::kinds::gpu::{GpuDemand, GpuSelector};
+use stoa_manifests::resources::Ranges;
 
 use crate::ledger::{AffinityViolation, SoftHoldOwner};
 use crate::model::{ObjectKey, ObjectName};

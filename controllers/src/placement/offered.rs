@@ -1,7 +1,7 @@
 //! `OfferedCapacity`: offers of one agent, as the capacity in which a request must fit.
 
-use manifests::ports::HostPortRequest;
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::ports::HostPortRequest;
+use stoa_manifests::resources::{Ranges, Resources};
 
 use super::{PlacementObstacle, PlacementRequest, source};
 use crate::ledger::AgentAccount;

@@ -4,7 +4,7 @@
 //! considers scalars, static ports and anti-affinity between members. The caller verifies the
 //! assignment with the full placement checks.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{ColocatedRequest, GangTopology};
 use crate::model::{CachedAgent, ObjectName, sum_scalars};

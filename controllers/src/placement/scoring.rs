@@ -2,10 +2,10 @@
 //! recent failures, faults of its network, and whether the task would keep a host running.
 
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
-use manifests::kinds::agent::{
+use stoa_manifests::kinds::agent::{
     ADDRESS_UNAVAILABLE, NETWORK_DEGRADED, NETWORK_POLICY_UNENFORCED, NETWORK_UNAVAILABLE,
 };
-use manifests::selector::tolerates;
+use stoa_manifests::selector::tolerates;
 
 use super::PlacementRequest;
 use crate::ledger::{AgentAccount, Ledger};

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::{PlacementObstacle, PlacementRequest};
 use crate::evict::reservable_at_start;

@@ -1,6 +1,6 @@
 //! Checks that `choose` matches an exhaustive search, and that every placement rule takes effect.
 
-use manifests::resources::ResourceList;
+use stoa_manifests::resources::ResourceList;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
 use serde_json::{Value, json};
@@ -140,7 +140,7 @@ proptest! {
                 resources: amount(1 + act.2 / 2, act.3 / 2),
                 ports: HostPortRequest::default(),
                 constraints: Vec::new(),
-                required_abilities: manifests::kinds::AbilitySet::default(),
+                required_abilities: stoa_manifests::kinds::AbilitySet::default(),
                 is_bridged: false,
                 user: None,
                 rules: None,

@@ -1,6 +1,6 @@
 //! Backoff for task classes whose victim search failed, and the reason, which `stoa why` shows.
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::{NoVictims, PreemptionContext, Preemptor, ReadyNomination};
 use crate::model::ObjectKey;

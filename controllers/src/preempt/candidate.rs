@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use crate::model::{CachedTask, ObjectName, sum_scalars};
 use crate::object_cache::VictimRank;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use manifests::resources::{CPUS, Resources};
+use stoa_manifests::resources::{CPUS, Resources};
 
 use super::PreemptionContext;
 use super::offer_victims::{OFFERS_MAX, OLDEST_MAX};

@@ -13,8 +13,8 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::resources::Resources;
 
 use super::PreemptionContext;
 use super::idle_offers::idle_offers;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::{PreemptionContext, Preemptor, ReadyNomination};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, sum_scalars};

@@ -26,9 +26,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::Preemption;
-use manifests::resources::{Milli, Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Preemption;
+use stoa_manifests::resources::{Milli, Ratio, Resources};
 
 use super::candidate::VictimGroup;
 use crate::evict::EvictionCause;

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::lifecycle::TaskState;
-use manifests::resources::Resources;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::Resources;
 
 use self::stated_costs::VictimExchange;
 use super::candidate::{EvictionCost, VictimGroup, VictimSelector};

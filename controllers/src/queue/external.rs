@@ -1,7 +1,7 @@
 //! The pending tasks of external frameworks. They stay queued until their scheduler launches them or
 //! chooses their agents, and `demand.rs` decides how many of each class wait for capacity meanwhile.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{ClassDemand, QueueEntryState, SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::model::ObjectKey;

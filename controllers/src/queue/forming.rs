@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::SchedulingUnit;
 use crate::model::{CachedGroup, ObjectKey};

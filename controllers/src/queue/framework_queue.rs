@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use super::TaskClass;
 use super::rank::{ClassRank, QueueOrder, TaskRank};

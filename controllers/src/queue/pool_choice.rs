@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::resources::Resources;
 
 use super::{SchedulingQueue, SchedulingUnit};
 use crate::fairness::Shares;

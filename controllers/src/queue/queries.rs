@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::resources::Resources;
 
 use super::{
     ClassDemand, FrameworkQueue, QueueEntryState, SchedulingQueue, SchedulingUnit, TaskClass,

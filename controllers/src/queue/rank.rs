@@ -23,9 +23,9 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::{Preemption, QueuePolicy, Scheduler};
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{Preemption, QueuePolicy, Scheduler};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use crate::model::{CachedPool, CachedTask, ObjectKey, TaskShape};
 use crate::object_cache::{ObjectCache, to_millionths};
@@ -195,7 +195,7 @@ fn signed(span: Span) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::Milli;
+    use stoa_manifests::resources::Milli;
     use serde_json::json;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Tests the queue with one framework: dequeue order, blocking and unblocking.
 
-use manifests::resources::Milli;
+use stoa_manifests::resources::Milli;
 use serde_json::{Value, json};
 
 use super::*;

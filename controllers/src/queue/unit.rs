@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::{RunTime, Scheduler};
-use manifests::resources::{CPUS, Milli, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{RunTime, Scheduler};
+use stoa_manifests::resources::{CPUS, Milli, Resources};
 
 use super::TaskClass;
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, sum_scalars, with_cpus};

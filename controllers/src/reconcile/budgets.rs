@@ -1,9 +1,9 @@
 //! Maintains the status of PodDisruptionBudgets: expected tasks, healthy tasks and allowed
 //! disruptions.
 
-use client::index::SelectorIndex;
+use stoa_client::index::SelectorIndex;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};

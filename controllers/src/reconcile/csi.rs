@@ -7,8 +7,8 @@ mod provision;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::NodeSelectorTerm;
-use manifests::kinds::{AgentPhase, CsiPlugin};
-use manifests::storage::{self, VOLUME_NAMESPACE};
+use stoa_manifests::kinds::{AgentPhase, CsiPlugin};
+use stoa_manifests::storage::{self, VOLUME_NAMESPACE};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;

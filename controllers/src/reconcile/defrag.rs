@@ -8,9 +8,9 @@ mod replacement;
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::resources::Resources;
 
 use self::replacement::{AVAILABILITY_TIMEOUT, PLACEMENT_TIMEOUT};
 use super::pending_evictions::PendingEvictions;

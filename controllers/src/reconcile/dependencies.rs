@@ -1,5 +1,5 @@
 //! Records in the conditions of Tasks, TaskGroups and Jobs how their parents' current runs have ended
-//! (`manifests::dependency`). The scheduler, the group reconciler and the Job controller wait for those.
+//! (`stoa_manifests::dependency`). The scheduler, the group reconciler and the Job controller wait for those.
 //!
 //! A parent has a finalizer while a dependant has yet to record its end, so that a deletion cannot hide
 //! it from the next leader. A change costs time for the object's own parents and dependants only.
@@ -11,8 +11,8 @@ pub(super) mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::dependency::{PARENT_FINALIZER, WorkKind};
-use manifests::workload::IndexSet;
+use stoa_manifests::dependency::{PARENT_FINALIZER, WorkKind};
+use stoa_manifests::workload::IndexSet;
 use serde_json::json;
 
 use self::ancestors::AncestorIndex;

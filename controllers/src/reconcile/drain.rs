@@ -21,8 +21,8 @@ mod transitions;
 
 mod progress;
 
-use manifests::duration::Span;
-use manifests::kinds::agent::DRAINED;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::agent::DRAINED;
 use serde_json::json;
 
 use self::decision::{DrainBlocker, DrainDecision, decide, notice_at};

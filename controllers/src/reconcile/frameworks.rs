@@ -19,10 +19,10 @@ mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::bundle::TransactionOperation;
-use manifests::duration::Span;
-use manifests::kinds::OfferPhase;
-use manifests::wire::KEEP_ROWS;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::OfferPhase;
+use stoa_manifests::wire::KEEP_ROWS;
 use serde_json::json;
 
 use failover::{ConnectionObservation, CredentialHold, ENDED, FailoverAction, decide};

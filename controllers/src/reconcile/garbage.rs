@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use manifests::bundle::TransactionOperation;
-use manifests::duration::Span;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::duration::Span;
 
 use release::BlockedDeletionReports;
 

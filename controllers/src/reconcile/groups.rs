@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use expectations::GroupExpectations;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;

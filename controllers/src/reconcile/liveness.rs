@@ -12,13 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
-use manifests::codec;
-use manifests::condition::{self, Condition};
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
-use manifests::kinds::recovery::HoldScope;
-use manifests::wire::{HeartbeatAge, HeartbeatAges};
+use stoa_manifests::codec;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde_json::{Value, json};
 
 use super::lost::withheld_condition;

@@ -4,7 +4,7 @@ mod conditions;
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::garbage::FORBIDDEN_DELAY;
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::evict::{EvictionCause, evict};

@@ -31,8 +31,8 @@ mod pass_scope;
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::ReservationStatus;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::ReservationStatus;
 
 pub(super) use self::advance::displaced_start;
 use self::enlarged::EnlargedReservations;

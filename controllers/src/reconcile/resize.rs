@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};

@@ -3,11 +3,11 @@
 //! No task is placed until every agent has sent its inventory, or `--agent-timeout` expires.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::duration::Span;
-use manifests::explain::{Cause, Explanation, Refused};
-use manifests::kinds::AgentPhase;
-use manifests::kinds::recovery::{HoldScope, RestoreProgress};
-use manifests::wire::HeartbeatAges;
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::{Cause, Explanation, Refused};
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::recovery::{HoldScope, RestoreProgress};
+use stoa_manifests::wire::HeartbeatAges;
 
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -143,7 +143,7 @@ fn may_report(agent: &CachedAgent, restore: &RestoreProgress) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::{self, AgentSpec, AgentStatus};
+    use stoa_manifests::kinds::{self, AgentSpec, AgentStatus};
 
     use super::*;
     use crate::object_cache::{ListWatchEvent, WatchedEvent};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use serde_json::json;
 
 use super::reservations::displaced_start;

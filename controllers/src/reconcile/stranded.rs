@@ -14,9 +14,9 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
 use serde_json::{Value, json};
 
 use super::lost::{is_withheld, unreachable_message};

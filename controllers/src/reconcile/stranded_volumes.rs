@@ -1,9 +1,9 @@
 //! Reports the local Volumes whose agent is unreachable or was deleted. An agent that returns replaces
 //! this status with what it finds on its disk.
 
-use manifests::condition::{self, Condition};
-use manifests::kinds::{AgentPhase, VolumePhase, VolumeStatus};
-use manifests::storage::import::AGENT_DELETED;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::{AgentPhase, VolumePhase, VolumeStatus};
+use stoa_manifests::storage::import::AGENT_DELETED;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
@@ -98,7 +98,7 @@ fn changed_status(
 
 #[cfg(test)]
 mod tests {
-    use manifests::duration::Span;
+    use stoa_manifests::duration::Span;
     use serde_json::json;
 
     use super::*;

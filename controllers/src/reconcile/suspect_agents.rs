@@ -1,8 +1,8 @@
 //! Keeps the condition `SomeStartsFailing` on the agents on which work could not start that has then
 //! started on another.
 
-use manifests::condition::{self, Condition};
-use manifests::kinds::agent::SOME_STARTS_FAILING;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::agent::SOME_STARTS_FAILING;
 use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
@@ -104,7 +104,7 @@ fn condition_write(
 
 #[cfg(test)]
 mod tests {
-    use manifests::duration::Span;
+    use stoa_manifests::duration::Span;
     use serde_json::Value;
 
     use super::*;

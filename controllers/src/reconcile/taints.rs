@@ -2,9 +2,9 @@
 //! immediately. A task whose toleration has `tolerationSeconds` is evicted after that many seconds.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
-use manifests::selector::toleration_seconds;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::selector::toleration_seconds;
 
 use crate::model::CachedTask;
 use crate::object_cache::ObjectCache;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::dependency::WorkKind;
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::dependency::WorkKind;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::dependencies::work::{Work, WorkKey};
 use super::frameworks::{framework_has_ended, is_acknowledged};

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::resources::{DISK, Resources};
-use manifests::storage::VOLUME_NAMESPACE;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::{DISK, Resources};
+use stoa_manifests::storage::VOLUME_NAMESPACE;
 use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};

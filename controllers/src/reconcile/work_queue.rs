@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use crate::time::UnixMillis;
 use crate::timer_queue::TimerQueue;

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::kinds::agent::ZONE_LABEL;
-use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::agent::ZONE_LABEL;
+use stoa_manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 
 use super::hold::WAIT_TIMEOUTS_MAX;
 use super::silent_after;

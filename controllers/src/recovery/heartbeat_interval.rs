@@ -1,6 +1,6 @@
 //! `HeartbeatInterval`: estimates the interval between an agent's heartbeats, which it does not report.
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 /// The default interval between an agent's heartbeats.
 const DEFAULT_INTERVAL: Span = Span::from_ms(super::SILENT_AFTER.ms() / 2);

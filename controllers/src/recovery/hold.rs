@@ -8,11 +8,11 @@
 //! | `MostAgentsLost` | an agent returns or is lost | `MassPartition` |
 //! | any hold | all agents are back; or most are, and no further one returns | no hold |
 
-use manifests::duration::Span;
-use manifests::kinds::recovery::{
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::{
     OUTAGE_MIN_MS, OutageCause, OutagePeriod, RecoveryHold, RecoveryStatus,
 };
-use manifests::wire::ServerOutage;
+use stoa_manifests::wire::ServerOutage;
 
 use super::census::AgentCensus;
 use super::{AgentContact, micro_time, silent_after};
@@ -175,7 +175,7 @@ fn add_period(
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::recovery::HoldScope;
+    use stoa_manifests::kinds::recovery::HoldScope;
 
     use super::*;
     use crate::time::PausedDeadlines;

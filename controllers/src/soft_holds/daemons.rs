@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use manifests::duration::Span;
-use manifests::feasibility::TaskRequirements;
-use manifests::kinds::{AbilitySet, TaskSpec};
-use manifests::resources::Resources;
-use manifests::selector::node_label;
-use manifests::sizes;
+use stoa_manifests::duration::Span;
+use stoa_manifests::feasibility::TaskRequirements;
+use stoa_manifests::kinds::{AbilitySet, TaskSpec};
+use stoa_manifests::resources::Resources;
+use stoa_manifests::selector::node_label;
+use stoa_manifests::sizes;
 
 use crate::ledger::{Ledger, SoftHold, SoftHoldOwner};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, sum_scalars};

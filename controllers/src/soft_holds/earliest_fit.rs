@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::runs::{ExpectedRun, ExpectedRuns, StartEstimate};
 use crate::fairness::Shares;

@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::resources::{Milli, Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::{Milli, Ratio, Resources};
 
 use crate::fairness::Shares;
 use crate::ledger::{Ledger, SoftHold, SoftHoldOwner, is_within, self_and_ancestors};

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::kinds::RunTime;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::RunTime;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::ChargeTarget;
 use crate::model::{CachedTask, ObjectKey, ObjectName};

@@ -19,9 +19,9 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::resources::Resources;
 
 use self::plan::HoldPlanner;
 use super::runs::{ExpectedRuns, LATE_END};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Event;
-use manifests::duration::Span;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{scheduled_pod_event, started_event, transition_event};
 use crate::effect::EventRecord;

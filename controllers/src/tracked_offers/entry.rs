@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::kinds::{Conversion, Launched};
-use manifests::lifecycle::TaskState;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{Conversion, Launched};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::{AgentAccount, ChargeOwner, ChargeTarget};
 use crate::model::{ObjectKey, ObjectName, ReservedParts};

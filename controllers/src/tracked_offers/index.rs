@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 
 use foldhash::HashMap;
-use manifests::kinds::Launched;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Launched;
+use stoa_manifests::resources::Resources;
 
 use super::entry::{OfferState, TrackedOffer};
 use crate::ledger::ChargeTarget;

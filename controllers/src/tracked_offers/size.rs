@@ -1,6 +1,6 @@
 //! The bound on the sum of a framework's offers: its `demand.total`.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::OfferIndex;
 use crate::model::CachedFramework;
@@ -69,7 +69,7 @@ pub(crate) fn cap_to_demand(
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

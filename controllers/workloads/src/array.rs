@@ -29,9 +29,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use manifests::kinds::run_history::RunHistory;
-use manifests::lifecycle::TaskState;
-use manifests::workload::{IndexParent, JOB_NAME_LABEL, JOB_UID_LABEL, is_array};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{IndexParent, JOB_NAME_LABEL, JOB_UID_LABEL, is_array};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};

@@ -17,7 +17,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::bundle::TransactionOperation;
+use stoa_manifests::bundle::TransactionOperation;
 
 use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client::index::{IndexTerm, RelationIndex, SelectorIndex};
+use stoa_client::index::{IndexTerm, RelationIndex, SelectorIndex};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::selector::matches_labels;
-use manifests::wire::DESIRED_REPLICAS;
+use stoa_manifests::selector::matches_labels;
+use stoa_manifests::wire::DESIRED_REPLICAS;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fmt::Debug;
 
 use jiff::Timestamp;
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::object::NamespacedName;
@@ -85,7 +85,7 @@ pub(crate) struct WriteFailure {
 impl SyncContext<'_> {
     /// Whether a clock that was ahead has stored this time. Waiting for it could take years.
     pub(crate) fn is_from_the_future(&self, time: Timestamp) -> bool {
-        health::is_from_the_future(time, self.now)
+        stoa_health::is_from_the_future(time, self.now)
     }
 
     /// Appends five random characters to a prefix, within 63 characters, as `generateName` does.

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::recorder::EventReport;
-use client::transaction::{SLOW_WEBHOOK_CODE, WrittenObject};
-use client::{FailureStatus, ListWatchUpdate};
+use stoa_client::recorder::EventReport;
+use stoa_client::transaction::{SLOW_WEBHOOK_CODE, WrittenObject};
+use stoa_client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
-use manifests::bundle::{Transaction, TransactionGuard};
-use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryStatus};
-use manifests::workload::is_array;
+use stoa_manifests::bundle::{Transaction, TransactionGuard};
+use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryStatus};
+use stoa_manifests::workload::is_array;
 
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};

@@ -5,14 +5,14 @@
 #[cfg(test)]
 mod tests;
 
-use cron::{ClockChange, Schedule, ScheduleError};
+use stoa_cron::{ClockChange, Schedule, ScheduleError};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::bundle::TransactionVerb;
-use manifests::dependency::{self, DependencyState, WorkRef};
-use manifests::workload::{SCHEDULED_KEY, scheduled_job};
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::dependency::{self, DependencyState, WorkRef};
+use stoa_manifests::workload::{SCHEDULED_KEY, scheduled_job};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
@@ -304,7 +304,7 @@ fn missing_parent(job: &Job) -> Option<WorkRef> {
 
 fn parse(cron_job: &CronJob) -> Result<(Schedule, TimeZone), ScheduleError> {
     let zone = cron_job.spec.time_zone.as_deref();
-    let zone = zone.map_or(Ok(TimeZone::UTC), cron::time_zone)?;
+    let zone = zone.map_or(Ok(TimeZone::UTC), stoa_cron::time_zone)?;
     let annotations = cron_job.metadata.annotations.as_ref();
     let schedule = Schedule::parse(&cron_job.spec.schedule)?;
     let schedule = schedule.with_annotations(annotations, cron_job.created())?;

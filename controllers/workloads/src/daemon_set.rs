@@ -120,7 +120,7 @@ impl<'a> DaemonSetSync<'a> {
         };
         let (history, plan) = RevisionHistory::sync(set, &source, context)?;
         let mut template = spec.template.clone();
-        manifests::workload::add_daemon_tolerations(template.spec.get_or_insert_default());
+        stoa_manifests::workload::add_daemon_tolerations(template.spec.get_or_insert_default());
         let labels = template
             .metadata
             .get_or_insert_default()

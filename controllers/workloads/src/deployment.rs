@@ -13,8 +13,8 @@ mod tests;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::bundle::TransactionVerb;
-use manifests::workload::{HASH_LABEL, replica_set};
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::workload::{HASH_LABEL, replica_set};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};

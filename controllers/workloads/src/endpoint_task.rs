@@ -4,13 +4,13 @@
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
-use manifests::codec;
-use manifests::duration::Span;
-use manifests::explain::Cause;
-use manifests::kinds::run_table::RunSource;
-use manifests::kinds::{API_VERSION, GROUP, PilotSpec, Task, TaskStatus};
-use manifests::lifecycle::{self, TaskState};
-use manifests::resources::Ranges;
+use stoa_manifests::codec;
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::Cause;
+use stoa_manifests::kinds::run_table::RunSource;
+use stoa_manifests::kinds::{API_VERSION, GROUP, PilotSpec, Task, TaskStatus};
+use stoa_manifests::lifecycle::{self, TaskState};
+use stoa_manifests::resources::Ranges;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -44,7 +44,7 @@ pub(crate) struct EndpointTaskSpec {
     pub agent: Option<String>,
     pub framework: String,
     resources: PortResources,
-    pub network: Option<manifests::kinds::Network>,
+    pub network: Option<stoa_manifests::kinds::Network>,
     pub killed: bool,
     /// Set if the Task runs the Pod of the same name.
     pub pod: Option<IgnoredAny>,

@@ -94,7 +94,7 @@ fn templates(pod: &CachedPod) -> impl Iterator<Item = (&str, &PersistentVolumeCl
 
 #[cfg(test)]
 mod tests {
-    use manifests::bundle::TransactionVerb;
+    use stoa_manifests::bundle::TransactionVerb;
     use serde_json::{Value, json};
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::wire::KEEP_ROWS;
+use stoa_manifests::wire::KEEP_ROWS;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

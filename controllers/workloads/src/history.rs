@@ -4,7 +4,7 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::json;
 
 use crate::controller::{BATCH_MAX, SyncContext, short_hash};
@@ -14,7 +14,7 @@ use crate::plan::WritePlan;
 use crate::replicas;
 
 /// The label of a Pod that identifies its revision.
-pub(crate) const REVISION_LABEL: &str = manifests::workload::REVISION_LABEL;
+pub(crate) const REVISION_LABEL: &str = stoa_manifests::workload::REVISION_LABEL;
 
 /// The name of a StatefulSet's revision is a label value. Of its 63 characters, the hash takes 11.
 const NAME_PREFIX_MAX: usize = 52;

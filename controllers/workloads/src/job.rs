@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::dependency;
-use manifests::workload::JobCancellation;
+use stoa_manifests::dependency;
+use stoa_manifests::workload::JobCancellation;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};

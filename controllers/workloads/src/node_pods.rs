@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerPort, Node, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::selector::{tolerates, toleration_seconds};
+use stoa_manifests::selector::{tolerates, toleration_seconds};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -121,7 +121,7 @@ impl WorkloadController for NodePodsController {
             }
             Some(node)
                 if taints(node)
-                    .any(|taint| taint.key == manifests::kinds::OUT_OF_SERVICE_TAINT) =>
+                    .any(|taint| taint.key == stoa_manifests::kinds::OUT_OF_SERVICE_TAINT) =>
             {
                 evict(&mut plan, node, &on_node, now);
                 let terminating: Vec<_> = on_node
@@ -391,7 +391,7 @@ mod tests {
             &mut fixture,
             "n1",
             "Unknown",
-            manifests::kinds::OUT_OF_SERVICE_TAINT,
+            stoa_manifests::kinds::OUT_OF_SERVICE_TAINT,
         );
         fixture.put("pods", pod("a", "True"));
         let writes = after(&mut fixture, 0);

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
-use manifests::bundle::TransactionTarget;
+use stoa_manifests::bundle::TransactionTarget;
 use serde::de::DeserializeOwned;
 
 static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
@@ -87,7 +87,7 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
 
     /// Returns the owner reference that this object's children get.
     fn as_controller(&self) -> OwnerReference {
-        manifests::workload::controller_reference(self)
+        stoa_manifests::workload::controller_reference(self)
     }
 
     fn reference(&self) -> ObjectReference {

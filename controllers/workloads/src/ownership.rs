@@ -2,9 +2,9 @@
 
 use std::marker::PhantomData;
 
-use client::index::SelectorIndex;
+use stoa_client::index::SelectorIndex;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::selector::matches_labels;
+use stoa_manifests::selector::matches_labels;
 use serde_json::json;
 
 use crate::controller::BATCH_MAX;

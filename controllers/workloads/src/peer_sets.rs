@@ -9,14 +9,14 @@ mod tenants;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use client::index::SelectorIndex;
+use stoa_client::index::SelectorIndex;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerQuery, PeerSet, PeerSetSpec};
-use manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
-use manifests::kinds::tenant;
-use manifests::selector::is_empty;
-use manifests::subnet::Ipv4Range;
+use stoa_manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerQuery, PeerSet, PeerSetSpec};
+use stoa_manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
+use stoa_manifests::kinds::tenant;
+use stoa_manifests::selector::is_empty;
+use stoa_manifests::subnet::Ipv4Range;
 
 use self::ingress::{IngressPeer, IngressSources};
 use self::tenants::SharedPeers;

@@ -1,8 +1,8 @@
 //! `WritePlan`: what one reconciliation wants written.
 
-use client::recorder::EventReport;
+use stoa_client::recorder::EventReport;
 use jiff::Timestamp;
-use manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
+use stoa_manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
 use serde::Serialize;
 use serde_json::{Value, json};
 

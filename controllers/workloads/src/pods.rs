@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
-pub(crate) use manifests::workload::pod_from_template as from_template;
+pub(crate) use stoa_manifests::workload::pod_from_template as from_template;
 
 use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;

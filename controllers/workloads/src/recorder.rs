@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use client::rate_limit::TokenRate;
-use client::recorder::{
+use stoa_client::rate_limit::TokenRate;
+use stoa_client::recorder::{
     EventGrouping, EventPolicy, EventRecorder, EventReport, event_operation, event_source,
 };
 use jiff::Timestamp;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 
 /// One object gets 25 Events of one reason at once, as in Kubernetes, and then one a minute.
 const OBJECT_LIMIT: TokenRate = TokenRate {

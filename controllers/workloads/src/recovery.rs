@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::kinds::recovery::{
+use stoa_manifests::kinds::recovery::{
     HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStatus,
 };
 
@@ -171,7 +171,7 @@ impl<'a> RecoveryView<'a> {
 
 #[cfg(test)]
 mod tests {
-    use client::ListWatchUpdate;
+    use stoa_client::ListWatchUpdate;
     use serde_json::json;
 
     use super::*;

@@ -11,8 +11,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::bundle::TransactionVerb;
-use manifests::selector::matches_labels;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::selector::matches_labels;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -78,7 +78,7 @@ impl PodAvailability {
             return None;
         }
         let since = pods::ready_since(pod)?;
-        if health::is_from_the_future(since, self.now) {
+        if stoa_health::is_from_the_future(since, self.now) {
             return None;
         }
         let at = since.checked_add(self.min_ready);

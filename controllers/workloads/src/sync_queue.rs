@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use client::FailureStatus;
-use client::transaction::WrittenObject;
+use stoa_client::FailureStatus;
+use stoa_client::transaction::WrittenObject;
 use jiff::{SignedDuration, Timestamp};
-use manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 
 use crate::cache::WorkloadCache;
 use crate::controller::{BATCH_MAX, SyncLane, WriteFailure};

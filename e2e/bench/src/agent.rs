@@ -6,14 +6,14 @@ mod supervisor;
 
 use std::path::{Path, PathBuf};
 
-use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
-use harness::{
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
+use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, command, error, host, objects, process, wait,
 };
 use jiff::Timestamp;
 use kube::{Client, ResourceExt};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{binding, latency};
 
@@ -222,7 +222,7 @@ impl TaskWorkload {
             .find(|task| objects::state(task) != TaskState::Finished)
         {
             let name = failed.name_any();
-            return Err(harness::TestError::new(format!(
+            return Err(stoa_harness::TestError::new(format!(
                 "{name}: {:?}",
                 failed.status
             )));
@@ -232,6 +232,6 @@ impl TaskWorkload {
             Some(finished.0)
         });
         ends.max()
-            .ok_or_else(|| harness::TestError::new("no task has status.finishedAt"))
+            .ok_or_else(|| stoa_harness::TestError::new("no task has status.finishedAt"))
     }
 }

@@ -17,9 +17,9 @@ mod waiting;
 use std::fmt;
 use std::str::FromStr;
 
-use harness::Measurement;
-use harness::TestResult;
-use malloc::HeapMode;
+use stoa_harness::Measurement;
+use stoa_harness::TestResult;
+use stoa_malloc::HeapMode;
 
 use super::api::BenchProgress;
 

@@ -17,8 +17,8 @@ mod table;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use apiserver::pki::CertSubject;
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
+use stoa_apiserver::pki::CertSubject;
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
 use http::{Method, StatusCode};
 
 pub use kube::KubeBinaries;
@@ -289,7 +289,7 @@ impl ApiUnderTest {
             MemoryScope::Largest => each.into_iter().max().unwrap_or(0),
             MemoryScope::Sum => each.into_iter().sum(),
         };
-        Ok(harness::measurement::to_f64(kib) * 1_024.0 / 1_000_000.0)
+        Ok(stoa_harness::measurement::to_f64(kib) * 1_024.0 / 1_000_000.0)
     }
 }
 
@@ -300,7 +300,7 @@ fn all_endpoints(cluster: &TestCluster) -> Vec<String> {
 }
 
 fn anonymous_kib(pid: u32) -> TestResult<usize> {
-    Ok(usize::try_from(harness::process::memory_kib(
+    Ok(usize::try_from(stoa_harness::process::memory_kib(
         pid, "RssAnon",
     )?)?)
 }

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use harness::measurement::{Measurement, PerfTarget, to_f64};
-use harness::{TestCluster, TestResult, connect, error, objects, wait};
+use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
+use stoa_harness::{TestCluster, TestResult, connect, error, objects, wait};
 use jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{API_VERSION, Agent, Task};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::{API_VERSION, Agent, Task};
 use serde_json::json;
 
 /// Tasks created by one transaction.

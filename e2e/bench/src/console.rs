@@ -10,9 +10,9 @@ mod fill;
 use std::time::{Duration, Instant};
 
 use futures::{AsyncBufReadExt, TryStreamExt};
-use harness::measurement::{PerfTarget, milliseconds, percentile};
-use harness::simulated_nodes::SimulatedNodes;
-use harness::{ClusterConfig, Measurement, TestCluster, TestError, TestResult, connect, host};
+use stoa_harness::measurement::{PerfTarget, milliseconds, percentile};
+use stoa_harness::simulated_nodes::SimulatedNodes;
+use stoa_harness::{ClusterConfig, Measurement, TestCluster, TestError, TestResult, connect, host};
 use kube::Client;
 use serde::Deserialize;
 use serde_json::json;

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::grpc::{Consistency, GrpcClient};
-use harness::process::{ProcessSpec, TestProcess};
-use harness::{TestResult, command, host, wait};
+use stoa_harness::grpc::{Consistency, GrpcClient};
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, command, host, wait};
 
 /// Timeout for the members to elect a leader and serve reads.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

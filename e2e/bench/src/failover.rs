@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use harness::{TestCluster, TestError, TestResult, objects};
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::{TestCluster, TestError, TestResult, objects};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};

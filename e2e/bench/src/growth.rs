@@ -9,8 +9,8 @@ mod cluster;
 use std::ops::Range;
 use std::time::Duration;
 
-use harness::measurement::{Measurement, PerfTarget, to_f64};
-use harness::{TestResult, error};
+use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
+use stoa_harness::{TestResult, error};
 
 pub use cases::GrowthCase;
 use cases::GrowthCases;

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use harness::{TestCluster, TestError, TestResult, objects, wait};
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::{TestCluster, TestError, TestResult, objects, wait};
 use kube::api::{WatchEvent, WatchParams};
 use kube::{Client, ResourceExt};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 use tokio::sync::mpsc;
 
 /// Interval between creates, long enough that tasks do not queue behind each other.

@@ -28,7 +28,7 @@ mod usage;
 
 pub mod workloads;
 
-use harness::{ClusterConfig, Measurement, TestCluster, TestResult, objects};
+use stoa_harness::{ClusterConfig, Measurement, TestCluster, TestResult, objects};
 
 /// Parameters of the cluster benchmark.
 #[derive(Clone, Debug)]

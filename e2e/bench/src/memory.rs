@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::measurement::{Measurement, PerfTarget};
-use harness::{TestCluster, TestResult, process};
+use stoa_harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::{TestCluster, TestResult, process};
 
 /// Memory allocators release start-up memory only after a delay.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);

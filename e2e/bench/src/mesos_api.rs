@@ -5,9 +5,9 @@ pub(crate) mod launches;
 
 mod state;
 
-use harness::Measurement;
-use harness::simulated_nodes::{SimulatedNodes, TaskReport};
-use harness::{ClusterConfig, TestCluster, TestResult};
+use stoa_harness::Measurement;
+use stoa_harness::simulated_nodes::{SimulatedNodes, TaskReport};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult};
 
 /// The CPUs of each agent: so many that capacity limits no rate.
 const AGENT_CPUS: usize = 1_000;

@@ -5,10 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use harness::connect::{get_json, write_json};
-use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use harness::simulated_nodes::{ClusterSystem, OUTCOME_ANNOTATION, SimulatedNodes, TaskReport};
-use harness::{ClusterConfig, TestCluster, TestResult, error, objects, wait};
+use stoa_harness::connect::{get_json, write_json};
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::simulated_nodes::{ClusterSystem, OUTCOME_ANNOTATION, SimulatedNodes, TaskReport};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, objects, wait};
 use kube::Client;
 use serde_json::{Value, json};
 use tokio::time::sleep;

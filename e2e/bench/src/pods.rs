@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::measurement::{Measurement, PerfTarget};
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, connect, error, wait};
+use stoa_harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, connect, error, wait};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::runtime::watcher;

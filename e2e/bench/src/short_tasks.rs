@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
-use harness::TestResult;
-use harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::TestResult;
+use stoa_harness::measurement::{Measurement, PerfTarget};
 use tokio::process::Command;
 
 use self::work::{RunCost, Work};

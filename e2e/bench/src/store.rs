@@ -17,9 +17,9 @@ mod system;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use harness::TestResult;
-use harness::grpc::Consistency;
-use harness::measurement::{PerfTarget, to_f64};
+use stoa_harness::TestResult;
+use stoa_harness::grpc::Consistency;
+use stoa_harness::measurement::{PerfTarget, to_f64};
 
 pub use protocol::StoreProtocol;
 pub use row::ComparisonRow;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::measurement::{Measurement, PerfTarget};
-use harness::process::{ProcessSpec, TestProcess};
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, command, error, wait};
+use stoa_harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, command, error, wait};
 use serde_json::{Value, json};
 
 /// The programs that it needs. Debian has them in `nginx-light`, `dnsmasq-base`, `wrk`, `dnsperf` and `openssl`.

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use harness::measurement::to_f64;
-use harness::{TestError, TestResult, process};
+use stoa_harness::measurement::to_f64;
+use stoa_harness::{TestError, TestResult, process};
 
 /// `/proc` reports CPU time in units of 10 ms (`USER_HZ`), whatever the kernel's tick rate.
 const TICK: Duration = Duration::from_millis(10);

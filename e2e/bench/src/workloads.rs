@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use harness::connect::{self, write_json};
-use harness::measurement::{Measurement, PerfTarget};
-use harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
-use harness::{ClusterConfig, TestCluster, TestResult, error, wait};
+use stoa_harness::connect::{self, write_json};
+use stoa_harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, wait};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::Client;
 use serde_json::{Value, json};

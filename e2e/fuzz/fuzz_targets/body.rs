@@ -1,4 +1,4 @@
-//! Feeds the target `body` of `harness::fuzz`.
+//! Feeds the target `body` of `stoa_harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("body", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| stoa_harness::fuzz::feed("body", data));

@@ -1,4 +1,4 @@
-//! Feeds the target `cel` of `harness::fuzz`.
+//! Feeds the target `cel` of `stoa_harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("cel", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| stoa_harness::fuzz::feed("cel", data));

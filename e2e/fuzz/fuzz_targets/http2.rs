@@ -1,4 +1,4 @@
-//! Feeds the target `http2` of `harness::fuzz`.
+//! Feeds the target `http2` of `stoa_harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("http2", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| stoa_harness::fuzz::feed("http2", data));

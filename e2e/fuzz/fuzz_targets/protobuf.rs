@@ -1,4 +1,4 @@
-//! Feeds the target `protobuf` of `harness::fuzz`.
+//! Feeds the target `protobuf` of `stoa_harness::fuzz`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::fuzz::feed("protobuf", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| stoa_harness::fuzz::feed("protobuf", data));

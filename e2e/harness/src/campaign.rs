@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use kube::{Client, ResourceExt};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

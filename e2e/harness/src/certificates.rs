@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,

@@ -182,7 +182,7 @@ fn manifests() -> TestResult<Vec<Value>> {
         .iter()
         .flat_map(|file| file.split("\n---\n").skip(1));
     let parse = |document: &str| {
-        manifests::decode::parse_value(document.as_bytes())
+        stoa_manifests::decode::parse_value(document.as_bytes())
             .map_err(|problem| TestError::new(format!("{}:\n{document}", problem.message)))
     };
     documents.map(parse).collect()

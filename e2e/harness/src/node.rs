@@ -13,7 +13,7 @@ pub(crate) mod pki;
 pub mod wire;
 
 use rustix::process::{Signal, set_parent_process_death_signal};
-use store::ReplicatedStore;
+use stoa_store::ReplicatedStore;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use kube::api::{ListParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource, ResourceExt};
-use manifests::kinds::{
+use stoa_manifests::kinds::{
     Framework, FrameworkSpec, Reservation, ReservationSpec, ResourcePool, ResourcePoolSpec,
     Scheduler, Task, TaskSpec,
 };
-use manifests::lifecycle::TaskState;
-use manifests::resources::ResourceList;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::ResourceList;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rustix::process::Signal;
-use store::{NewMember, NodeId, RaftRole, ReplicaStatus};
+use stoa_store::{NewMember, NodeId, RaftRole, ReplicaStatus};
 
 use crate::nemesis::TestNetwork;
 use crate::node::wire::{NodeReadMode, NodeRequest, NodeStatusReport};

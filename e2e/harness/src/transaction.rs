@@ -1,8 +1,8 @@
 //! Writes many objects of `stoa.dev/v1` in transactions.
 
 use futures::{StreamExt, TryStreamExt};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::API_VERSION;
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::API_VERSION;
 use serde_json::Value;
 
 use crate::{TestResult, connect, error, objects};

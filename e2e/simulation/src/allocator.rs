@@ -42,7 +42,7 @@ pub(crate) use script::ScenarioCommand;
 pub use script::SimScenario;
 pub use server::ScenarioBackend;
 pub use simulation::ControllerSimulation;
-pub use simulator::server::resources;
+pub use stoa_simulator::server::resources;
 
 /// Runs a scenario on an empty cluster and returns its output.
 ///

@@ -7,8 +7,8 @@ mod agents;
 mod cluster;
 mod framework;
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use objects::user::{MASTERS, User};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 
 use self::agents::{AGENT_COUNT, agent_name};

@@ -7,12 +7,12 @@ mod process;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent::task::{
+use stoa_agent::task::{
     ContainersReport, Effect, Event, ExitCause, ObservedTask, Readiness, ReportResponse, RunEvent,
     RunExit, RunId, RunNote, Started, StatusReport, TaskManager, TaskManagerSettings,
 };
-use client::ListWatchUpdate;
-use manifests::bundle::Transaction;
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::bundle::Transaction;
 use serde_json::json;
 
 use self::disk::ModelledDisk;

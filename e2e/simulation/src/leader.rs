@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
-use client::ListWatchUpdate;
-use controllers::core::{ControllerCore, CoreSettings};
-use controllers::effect::{BatchId, BatchResponse, Effect, WriteRejection};
-use controllers::event::Event;
-use controllers::model::ResourceType;
-use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
-use manifests::accept::{LaunchReview, LaunchVerdict};
-use manifests::bundle::{Transaction, TransactionGuard};
-use manifests::wire::HeartbeatAges;
+use stoa_client::ListWatchUpdate;
+use stoa_controllers::core::{ControllerCore, CoreSettings};
+use stoa_controllers::effect::{BatchId, BatchResponse, Effect, WriteRejection};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::ResourceType;
+use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use stoa_manifests::accept::{LaunchReview, LaunchVerdict};
+use stoa_manifests::bundle::{Transaction, TransactionGuard};
+use stoa_manifests::wire::HeartbeatAges;
 use serde_json::Value;
-use workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
+use stoa_workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 
 use crate::server::{SimulatedServer, StoredObject};
 use crate::transport::{
@@ -175,7 +175,7 @@ impl LeaderControllers {
             && let Some(id) = id.checked_sub(self.first_workload_id)
         {
             let now = timestamp(self.clock.local_ms(network.now_ms));
-            let written = |result: &_| manifests::codec::from_value(result).unwrap_or_default();
+            let written = |result: &_| stoa_manifests::codec::from_value(result).unwrap_or_default();
             let response = response.map(|results| results.iter().map(written).collect());
             self.workloads.on_response(id, response, now);
             self.wake_ms[1] = Some(network.now_ms);

@@ -1,14 +1,14 @@
 //! The leader's loops that read on demand, without a watch: the API server's reconcilers, the horizontal
 //! autoscaler and the expiry of Events. Their decisions are the real ones, and their writes apply at once.
 
-use apiserver::MemoryReconcilers;
-use controllers::expiry::{EventAge, delete_expired};
+use stoa_apiserver::MemoryReconcilers;
+use stoa_controllers::expiry::{EventAge, delete_expired};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::codec;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::codec;
 use serde_json::json;
-use workloads::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
+use stoa_workloads::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
 
 use crate::checks::{has_condition, number};
 use crate::host::CONTAINER;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client::ListWatchUpdate;
-use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
-use manifests::codec;
-use provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use stoa_manifests::codec;
+use stoa_provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
 
 use crate::server::{StoredObject, operation, status_patch};
 use crate::transport::{ApiClient, SimulatedNetwork, TransactionResponse};

@@ -1,10 +1,10 @@
 //! The three servers apart from their store: their clocks, who leads, and what they know of
 //! heartbeats and outages. The heartbeat table and the measurement of outages are the real ones.
 
-use apiserver::{Heartbeats, LeaderContact};
-use controllers::core::CoreSettings;
-use manifests::kinds::recovery::RECOVERY_STATE_NAME;
-use manifests::wire::{HeartbeatAges, HeartbeatSerial};
+use stoa_apiserver::{Heartbeats, LeaderContact};
+use stoa_controllers::core::CoreSettings;
+use stoa_manifests::kinds::recovery::RECOVERY_STATE_NAME;
+use stoa_manifests::wire::{HeartbeatAges, HeartbeatSerial};
 
 use crate::host::SimulatedHost;
 use crate::leader::LeaderControllers;

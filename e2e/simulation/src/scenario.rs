@@ -1,7 +1,7 @@
 //! What the user of a seed does: creates one workload, and then changes it at random.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::storage::LOCAL_CLASS;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::storage::LOCAL_CLASS;
 use serde_json::{Value, json};
 
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};

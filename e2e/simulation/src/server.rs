@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use apiserver::{MemoryApiServer, MemoryReconcilers, MemoryRestoreWrite};
-use client::{FailureStatus, ListWatchUpdate};
+use stoa_apiserver::{MemoryApiServer, MemoryReconcilers, MemoryRestoreWrite};
+use stoa_client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
-use manifests::accept::{LaunchReview, LaunchVerdict};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use objects::status::StatusError;
-use objects::user::{AGENTS, MASTERS, User};
-use objects::{keys, object};
+use stoa_manifests::accept::{LaunchReview, LaunchVerdict};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, MASTERS, User};
+use stoa_objects::{keys, object};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use store::{KeyChange, KvItem};
+use stoa_store::{KeyChange, KvItem};
 
 use crate::transport::{ApiClient, START_MS, SentTransaction, TransactionResponse, timestamp};
 
@@ -186,7 +186,7 @@ fn blocking_rules() -> Vec<TransactionOperation> {
 /// Returns the writes that define Stoa's kinds.
 pub(crate) fn definitions() -> impl Iterator<Item = TransactionOperation> {
     let target = ("apiextensions.k8s.io/v1", "customresourcedefinitions", "");
-    let all = manifests::kinds::definitions().into_iter();
+    let all = stoa_manifests::kinds::definitions().into_iter();
     all.map(move |definition| operation(TransactionVerb::Create, target, json!(definition)))
 }
 

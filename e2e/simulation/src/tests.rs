@@ -1,6 +1,6 @@
 //! Runs a few seeds, and breaks each promise on purpose to show that its check fails.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 
 use crate::checks::InvariantChecker;

@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use client::{FailureStatus, ListWatchUpdate};
+use stoa_client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
-use manifests::bundle::Transaction;
+use stoa_manifests::bundle::Transaction;
 use serde_json::Value;
 
 use crate::host::ProcessEvent;

@@ -5,13 +5,13 @@ mod restore;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use apiserver::MemoryRestoreWrite;
-use client::ListWatchUpdate;
-use manifests::accept::LaunchVerdict;
-use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
-use manifests::wire::AgentInventory;
+use stoa_apiserver::MemoryRestoreWrite;
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::accept::LaunchVerdict;
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use stoa_manifests::wire::AgentInventory;
 use serde_json::{Value, json};
-use store::KeyChange;
+use stoa_store::KeyChange;
 
 use crate::checks::check_processes;
 use crate::host::SimulatedHost;

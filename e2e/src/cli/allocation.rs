@@ -9,10 +9,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use harness::{TestError, TestResult};
-use simulation::allocator::elastic;
-use simulation::allocator::promises::{PromiseCase, PromiseOutcome, PromiseReport};
-use simulation::allocator::random::{run_script, script, shrink};
+use stoa_harness::{TestError, TestResult};
+use stoa_simulation::allocator::elastic;
+use stoa_simulation::allocator::promises::{PromiseCase, PromiseOutcome, PromiseReport};
+use stoa_simulation::allocator::random::{run_script, script, shrink};
 
 /// Flags of `stoa-e2e allocation`.
 #[derive(Clone, Debug, clap::Args)]
@@ -98,7 +98,7 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
 }
 
 fn run_pipeline(seed: u64) -> Option<String> {
-    simulation::allocator::promises::check_pipeline(seed).err()
+    stoa_simulation::allocator::promises::check_pipeline(seed).err()
 }
 
 /// The starts, stops and faults of all histories.
@@ -121,7 +121,7 @@ type SeedRun = fn(u64) -> Option<String>;
 
 pub(super) fn parse_range(text: &str) -> TestResult<(u64, u64)> {
     let wrong = || TestError::new(format!("--seeds {text}: expected a range such as 0..1000"));
-    let seeds = simulation::parse_seeds(text).ok_or_else(wrong)?;
+    let seeds = stoa_simulation::parse_seeds(text).ok_or_else(wrong)?;
     Ok((seeds.start, seeds.end))
 }
 

@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use harness::{TestResult, host};
+use stoa_harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench`.
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ pub(crate) struct Args {
 /// # Errors
 /// Fails if a measured operation fails.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
-    let options = benchmarks::Options {
+    let options = stoa_bench::Options {
         replicas: args.replicas,
         agents: args.agents,
         backlog: args.backlog,
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
         "{} servers, {} agents, all on this host",
         args.replicas, args.agents
     );
-    let measurements = benchmarks::run(&options).await?;
+    let measurements = stoa_bench::run(&options).await?;
     for measurement in &measurements {
         println!("{measurement}");
     }

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use benchmarks::agent::{self, Options};
-use harness::{TestResult, host};
+use stoa_bench::agent::{self, Options};
+use stoa_harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-agent`.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use benchmarks::allocator::{self, AllocatorBenchPart, BindingRound, Options};
-use harness::{TestError, TestResult, host};
+use stoa_bench::allocator::{self, AllocatorBenchPart, BindingRound, Options};
+use stoa_harness::{TestError, TestResult, host};
 
 /// Flags of `stoa-e2e bench-allocator`.
 #[derive(Clone, Debug, clap::Args)]

@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use benchmarks::api::{
+use stoa_bench::api::{
     self, ApiBenchPart, ApiBenchRow, ApiResults, KubeBinaries, Options, REPLICA_COUNTS,
     TargetReplicas,
 };
-use benchmarks::etcd;
-use harness::{TestError, TestResult, host};
+use stoa_bench::etcd;
+use stoa_harness::{TestError, TestResult, host};
 
 /// Flags of `stoa-e2e bench-api`.
 #[derive(Debug, clap::Args)]

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use benchmarks::console::{FilledCluster, Options};
-use harness::{TestResult, host};
+use stoa_bench::console::{FilledCluster, Options};
+use stoa_harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-console`.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -3,9 +3,9 @@
 
 use std::process::ExitCode;
 
-use benchmarks::allocator::BindingRound;
-use benchmarks::new_leader::{self, FailoverLoad};
-use harness::{TestResult, host};
+use stoa_bench::allocator::BindingRound;
+use stoa_bench::new_leader::{self, FailoverLoad};
+use stoa_harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-failover`.
 #[derive(Debug, clap::Args)]

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use benchmarks::growth::{GrowthCampaign, Options};
-use harness::{TestResult, host};
+use stoa_bench::growth::{GrowthCampaign, Options};
+use stoa_harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-growth`.
 #[derive(Debug, clap::Args)]

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use benchmarks::mesos_api::{self, Options};
-use harness::{TestResult, host};
+use stoa_bench::mesos_api::{self, Options};
+use stoa_harness::{TestResult, host};
 
 /// Flags of `stoa-e2e bench-mesos`.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-use benchmarks::overload::{self, Options};
-use harness::{Measurement, TestResult, host};
+use stoa_bench::overload::{self, Options};
+use stoa_harness::{Measurement, TestResult, host};
 
 /// Flags of `stoa-e2e bench-overload`.
 #[derive(Debug, clap::Args)]

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use benchmarks::pods::{self, Options};
-use harness::{Measurement, TestResult, host};
+use stoa_bench::pods::{self, Options};
+use stoa_harness::{Measurement, TestResult, host};
 
 /// Flags of `stoa-e2e bench-pods`.
 #[derive(Debug, clap::Args)]

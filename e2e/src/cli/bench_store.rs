@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use benchmarks::etcd;
-use benchmarks::store::{self, ComparisonRow, Options, StoreProtocol, cost, environment, memory};
-use harness::{TestError, TestResult, command, host};
+use stoa_bench::etcd;
+use stoa_bench::store::{self, ComparisonRow, Options, StoreProtocol, cost, environment, memory};
+use stoa_harness::{TestError, TestResult, command, host};
 
 /// Flags of `stoa-e2e bench-store`.
 #[derive(Debug, clap::Args)]

@@ -3,9 +3,9 @@
 
 use std::process::ExitCode;
 
-use benchmarks::short_tasks::{self, Options};
-use harness::multi_host::namespaces;
-use harness::{Measurement, TestError, TestResult, host};
+use stoa_bench::short_tasks::{self, Options};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::{Measurement, TestError, TestResult, host};
 
 /// Flags of `stoa-e2e bench-tasks`.
 #[derive(Debug, clap::Args)]

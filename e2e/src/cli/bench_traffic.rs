@@ -3,9 +3,9 @@
 
 use std::process::ExitCode;
 
-use benchmarks::traffic::{self, Options};
-use harness::multi_host::namespaces;
-use harness::{Measurement, TestError, TestResult, command, host};
+use stoa_bench::traffic::{self, Options};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::{Measurement, TestError, TestResult, command, host};
 
 /// Flags of `stoa-e2e bench-traffic`.
 #[derive(Debug, clap::Args)]

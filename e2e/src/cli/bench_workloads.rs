@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use benchmarks::workloads::{self, Options, service_rules};
-use harness::multi_host::namespaces;
-use harness::{Measurement, TestResult, host};
+use stoa_bench::workloads::{self, Options, service_rules};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::{Measurement, TestResult, host};
 
 /// Flags of `stoa-e2e bench-workloads`.
 #[derive(Debug, clap::Args)]

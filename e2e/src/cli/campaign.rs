@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use harness::{TestError, TestResult, campaign};
+use stoa_harness::{TestError, TestResult, campaign};
 
 /// Flags of `stoa-e2e campaign`.
 #[derive(Debug, clap::Args)]

@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
-use harness::{ClusterConfig, TestCluster, TestResult, compare, connect};
+use stoa_harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, compare, connect};
 
 /// Flags of `stoa-e2e compare`.
 #[derive(Debug, clap::Args)]

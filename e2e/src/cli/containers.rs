@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::containers::{ContainerScenario, Options, build_debian_image};
-use harness::{TestResult, host};
+use stoa_harness::containers::{ContainerScenario, Options, build_debian_image};
+use stoa_harness::{TestResult, host};
 
 use super::scenarios;
 

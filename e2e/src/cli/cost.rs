@@ -9,8 +9,8 @@ mod allocations;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use harness::{TestError, TestResult, error};
-use simulation::cost::{LifeMeasurement, MeasuredLife};
+use stoa_harness::{TestError, TestResult, error};
+use stoa_simulation::cost::{LifeMeasurement, MeasuredLife};
 
 /// Each life with its name, and its allocations when they were last recorded. Lower a count in the
 /// commit that improves it.

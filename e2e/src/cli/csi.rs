@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::ValueEnum;
-use harness::TestResult;
-use harness::csi::{self, CsiCampaign, CsiFault};
+use stoa_harness::TestResult;
+use stoa_harness::csi::{self, CsiCampaign, CsiFault};
 
 /// Flags of `stoa-e2e csi`.
 #[derive(Debug, clap::Args)]

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use harness::mesos::installer::InstallCache;
-use harness::mesos::pymesos::{PYTHONS, Python};
-use harness::{TestResult, command, error, host};
+use stoa_harness::mesos::installer::InstallCache;
+use stoa_harness::mesos::pymesos::{PYTHONS, Python};
+use stoa_harness::{TestResult, command, error, host};
 use tokio::process::Command;
 
 /// Installs what it can, and prints why the rest is missing.

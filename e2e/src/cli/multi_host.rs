@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::multi_host::{MultiHostScenario, Options, SharedResource};
-use harness::{TestResult, host};
+use stoa_harness::multi_host::{MultiHostScenario, Options, SharedResource};
+use stoa_harness::{TestResult, host};
 
 use super::scenarios;
 

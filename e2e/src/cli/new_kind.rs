@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
-use harness::{TestError, TestResult, error, host};
+use stoa_harness::{TestError, TestResult, error, host};
 
 use super::sources::{cargo, copy_sources};
 

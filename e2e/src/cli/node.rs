@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::TestResult;
-use harness::node::{self, options};
+use stoa_harness::TestResult;
+use stoa_harness::node::{self, options};
 
 /// Flags of a node.
 #[derive(Debug, clap::Args)]

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use harness::mesos::pymesos::Python;
-use harness::real_host::{HostCampaign, HostStep, Options};
-use harness::{TestResult, error};
+use stoa_harness::mesos::pymesos::Python;
+use stoa_harness::real_host::{HostCampaign, HostStep, Options};
+use stoa_harness::{TestResult, error};
 
 use super::scenarios;
 

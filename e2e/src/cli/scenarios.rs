@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::ValueEnum;
-use harness::fault_test::TestReport;
-use harness::multi_host::namespaces;
-use harness::{TestError, TestResult, error};
+use stoa_harness::fault_test::TestReport;
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::{TestError, TestResult, error};
 
 /// Returns the requested scenarios, or all of them if none was named.
 pub(super) fn selected<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {

@@ -6,11 +6,11 @@ use std::panic::catch_unwind;
 use std::process::ExitCode;
 use std::sync::mpsc;
 
-use harness::TestResult;
+use stoa_harness::TestResult;
 
 use super::allocation::{first_failure, parse_range};
 
-type SimulatedSeed = fn(u64, bool) -> Result<simulation::SeedSummary, String>;
+type SimulatedSeed = fn(u64, bool) -> Result<stoa_simulation::SeedSummary, String>;
 
 /// Flags of `stoa-e2e simulate-workloads`.
 #[derive(Clone, Debug, clap::Args)]
@@ -42,9 +42,9 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         Err(_) => parse_range(&args.seeds)?,
     };
     let (flag, run_seed): (_, SimulatedSeed) = match (args.outages, args.restores) {
-        (true, _) => (" --outages", simulation::run_outage_seed),
-        (_, true) => (" --restores", simulation::run_restore_seed),
-        (false, false) => ("", simulation::run_seed),
+        (true, _) => (" --outages", stoa_simulation::run_outage_seed),
+        (_, true) => (" --restores", stoa_simulation::run_restore_seed),
+        (false, false) => ("", stoa_simulation::run_seed),
     };
     let (sender, situations) = mpsc::channel();
     let is_traced = args.trace;

@@ -15,8 +15,8 @@ mod votes;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use harness::fault_test::TestReport;
-use harness::{TestError, TestResult};
+use stoa_harness::fault_test::TestReport;
+use stoa_harness::{TestError, TestResult};
 
 /// The store's fault tests.
 #[derive(Debug, Subcommand)]

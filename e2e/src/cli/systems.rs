@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::multi_host::Options;
-use harness::multi_host::systems::StatefulSystem;
-use harness::{TestResult, host};
+use stoa_harness::multi_host::Options;
+use stoa_harness::multi_host::systems::StatefulSystem;
+use stoa_harness::{TestResult, host};
 
 use super::scenarios;
 

@@ -11,10 +11,10 @@ mod month;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::TestResult;
+use stoa_harness::TestResult;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use usage_history::{
+use stoa_usage_history::{
     UsageInterval, UsageKind, UsageQuantities, UsageQuery, UsageSample, UsageScope, UsageSubject,
 };
 

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{
     ClusterConfig, TestCluster, TestError, TestResult, certificates, error, host, problems, wait,
 };
 

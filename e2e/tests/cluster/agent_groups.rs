@@ -8,9 +8,9 @@ mod lender_isolation;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::problems::ProblemState::Listed;
-use harness::process::{ProcessSpec, TestProcess};
-use harness::{
+use stoa_harness::problems::ProblemState::Listed;
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, command, connect, error, host, problems, wait,
 };
 

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::command::{self, CommandOutput};
-use harness::{TestResult, error, host, wait};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{TestResult, error, host, wait};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
     unmount,

@@ -10,7 +10,7 @@ mod sent_files;
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

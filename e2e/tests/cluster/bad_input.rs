@@ -7,7 +7,7 @@ mod wire;
 
 use std::time::Duration;
 
-use harness::{
+use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait,
 };
 use kube::Client;

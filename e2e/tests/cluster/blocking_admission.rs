@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 use k8s_openapi::api::core::v1::Endpoints;
 use kube::Api;
 

@@ -1,6 +1,6 @@
 //! Every task runs exactly once, whichever process is killed or disk is lost.
 
-use harness::{campaign, host};
+use stoa_harness::{campaign, host};
 
 #[test]
 fn every_task_runs_exactly_once_despite_kills() {

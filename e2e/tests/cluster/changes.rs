@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, error, host, objects, wait};
+use stoa_harness::{ClusterConfig, TestCluster, error, host, objects, wait};
 use kube::api::{Patch, PatchParams};
-use manifests::lifecycle::TaskState::{Finished, Running};
+use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

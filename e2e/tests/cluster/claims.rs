@@ -5,12 +5,12 @@ mod lost_host;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::command::CommandOutput;
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{TestResult, connect, error, host, objects, problems, wait};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::command::CommandOutput;
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{TestResult, connect, error, host, objects, problems, wait};
 use kube::Client;
-use manifests::lifecycle::TaskState::Finished;
+use stoa_manifests::lifecycle::TaskState::Finished;
 use rustix::mount::{MountFlags, mount_remount};
 use serde_json::{Value, json};
 

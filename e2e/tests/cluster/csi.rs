@@ -1,8 +1,8 @@
 //! No CSI volume is lost, leaked or attached twice, whichever call fails or times out.
 //! `stoa-e2e csi` also kills servers and agents at every call.
 
-use harness::csi::{CsiCampaign, CsiFault};
-use harness::host;
+use stoa_harness::csi::{CsiCampaign, CsiFault};
+use stoa_harness::host;
 
 #[test]
 fn csi_volumes_survive_a_fault_at_every_call() {

@@ -4,9 +4,9 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::command::{self, CommandOutput};
-use harness::{TestResult, host};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{TestResult, host};
 
 #[test]
 fn doctor_recognises_a_running_cluster() {

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use client::channel::{self, ChannelFrame, ExecResult, STDIN, STDOUT};
-use client::edge::socket;
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects, wait};
-use manifests::lifecycle::TaskState::{Finished, Running};
+use stoa_client::channel::{self, ChannelFrame, ExecResult, STDIN, STDOUT};
+use stoa_client::edge::socket;
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects, wait};
+use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use harness::{
+use stoa_harness::{
     ClusterConfig, TestCluster, TestError, TestResult, connect, error, host, objects, wait,
 };
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::{Demand, Offer, OfferPhase};
-use manifests::lifecycle::TaskState::Running;
+use stoa_manifests::kinds::{Demand, Offer, OfferPhase};
+use stoa_manifests::lifecycle::TaskState::Running;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

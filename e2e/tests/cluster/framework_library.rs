@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::process::{self, ProcessSpec, TestProcess};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_harness::process::{self, ProcessSpec, TestProcess};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -24,7 +24,7 @@ fn every_task_runs_once_while_the_scheduler_and_the_leader_are_killed() {
         let leader = cluster.leader().await?;
         wait::until("the kubeconfig to list all servers", TIMEOUT, async || {
             let file = kube::config::Kubeconfig::read_from(cluster.kubeconfig(&leader))?;
-            let servers = client::kubeconfig::servers(&file, None);
+            let servers = stoa_client::kubeconfig::servers(&file, None);
             error::ensure(servers.len() == 3, || format!("{servers:?}"))
         })
         .await?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, error, host, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

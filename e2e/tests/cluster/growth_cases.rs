@@ -1,7 +1,7 @@
 //! `stoa-e2e bench-growth` has a case for every kind, and the server accepts the objects of each.
 
-use benchmarks::growth;
-use harness::host;
+use stoa_bench::growth;
+use stoa_harness::host;
 
 #[test]
 fn every_kind_has_a_growth_case_that_the_server_accepts() {

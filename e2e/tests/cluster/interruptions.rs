@@ -8,7 +8,7 @@ mod stop;
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 
 use self::case::InterruptionCase;
 use self::stop::StopMethod;

@@ -23,8 +23,8 @@ mod uploads;
 mod variables;
 mod workloads;
 
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::{TestResult, error, host};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::{TestResult, error, host};
 
 use self::tenant::IsolationTenant;
 use crate::console_sign_in;

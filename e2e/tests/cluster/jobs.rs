@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
 use kube::Client;
 use serde_json::{Value, json};
 

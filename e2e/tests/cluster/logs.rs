@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, command, error, host, objects, wait};
-use manifests::lifecycle::TaskState::{Finished, Running};
+use stoa_harness::{ClusterConfig, TestCluster, command, error, host, objects, wait};
+use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,12 +37,12 @@ fn logs_are_followed_through_any_replica() {
             let api = cluster.client(follower).await?;
             let path = "/apis/stoa.dev/v1/namespaces/default/tasks/writer/log";
             wait::until("the first lines", TIMEOUT, async || {
-                let text = harness::connect::get_text(&api, path).await?;
+                let text = stoa_harness::connect::get_text(&api, path).await?;
                 let both = text.contains("first") && text.contains("aside");
                 error::ensure(both && !text.contains("last"), || text)
             })
             .await?;
-            harness::process::touch(&gate)
+            stoa_harness::process::touch(&gate)
         };
         let (followed, opened) = tokio::join!(follow, gatekeeper);
         opened?;

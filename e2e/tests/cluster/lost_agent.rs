@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, problems, wait};
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, problems, wait};
 use kube::Api;
-use manifests::kinds::recovery::RecoveryState;
-use manifests::kinds::{Agent, AgentPhase};
-use manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
+use stoa_manifests::kinds::recovery::RecoveryState;
+use stoa_manifests::kinds::{Agent, AgentPhase};
+use stoa_manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -57,14 +57,14 @@ fn a_lost_agent_returns_with_its_tasks() {
         restart_during_hold(&mut cluster, &states).await?;
 
         // One of the two tasks exits while the agent is away. Both must be reported correctly.
-        harness::process::touch(&gate)?;
+        stoa_harness::process::touch(&gate)?;
         cluster.restart("a1")?;
         cluster.wait_agents_ready().await?;
         let after = objects::wait_for_state(&client, "ends", Finished, TIMEOUT).await?;
         objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
         problems::expect(&client, "Unreachable", Gone).await?;
         let started =
-            |task: &manifests::kinds::Task| task.status.as_ref().and_then(|s| s.started_at.clone());
+            |task: &stoa_manifests::kinds::Task| task.status.as_ref().and_then(|s| s.started_at.clone());
         assert_eq!(started(&before), started(&after), "it was started again");
         wait::until("the hold to end", TIMEOUT, async || {
             let hold = states.get("cluster").await?.status.unwrap_or_default().hold;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use harness::command::{self, CommandOutput};
-use harness::problems::{self, ProblemState::Listed};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::problems::{self, ProblemState::Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
 use kube::Api;
-use manifests::kinds::ResourcePool;
+use stoa_manifests::kinds::ResourcePool;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code of a server that has been removed from its cluster.

@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flate2::read::GzDecoder;
-use harness::process::{self, ProcessSpec, TestProcess};
-use harness::{TestResult, command, connect, error, host, objects, wait};
+use stoa_harness::process::{self, ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, command, connect, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;
 use kube::{Api, Client, ResourceExt};
-use manifests::lifecycle::TaskState::{Finished, Pending};
+use stoa_manifests::lifecycle::TaskState::{Finished, Pending};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -226,7 +226,7 @@ fn started_steps(root: &Path) -> TestResult<Vec<usize>> {
 fn unpack(archive: &Path, root: &Path) -> TestResult<()> {
     tar::Archive::new(GzDecoder::new(fs::File::open(archive)?)).unpack(root)?;
     let file = root.join("cluster.json");
-    let mut plan = manifests::codec::from_slice(&fs::read(&file)?)?;
+    let mut plan = stoa_manifests::codec::from_slice(&fs::read(&file)?)?;
     replace_ports(&mut plan)?;
     Ok(fs::write(file, plan.to_string())?)
 }

@@ -4,10 +4,10 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::command::CommandOutput;
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::command::CommandOutput;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 use kube::api::PostParams;
-use manifests::wire::ArchivedImage;
+use stoa_manifests::wire::ArchivedImage;
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);

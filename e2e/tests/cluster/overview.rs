@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::{connect, error, host, objects, wait};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::{connect, error, host, objects, wait};
 use serde_json::{Value, json};
 
 #[test]

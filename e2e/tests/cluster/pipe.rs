@@ -5,8 +5,8 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::command::{self, CommandOutput};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 use tokio::time::Instant;
 
 const TIMEOUT: Duration = Duration::from_secs(300);

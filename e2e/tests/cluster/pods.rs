@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, compare, connect, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, compare, connect, error, host, wait};
 use kube::Client;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, problems, wait};
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, problems, wait};
 use kube::Client;
 use serde_json::json;
 

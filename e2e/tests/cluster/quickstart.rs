@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use harness::command::{self, CommandOutput};
-use harness::{TestResult, error, host, process, wait};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{TestResult, error, host, process, wait};
 
 async fn up(example: &str) -> TestResult<CommandOutput> {
     let dir = tempfile::Builder::new().prefix("stoa-e2e-up-").tempdir()?;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{ClusterConfig, TestCluster, TestResult, host, objects, problems, wait};
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host, objects, problems, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -49,7 +49,7 @@ fn a_removal_that_would_destroy_the_quorum_is_refused() {
         cluster.kill(&living).await?;
         wait::until("`why` to report the lost quorum", TIMEOUT, async || {
             let failure = cluster.stoa(&["why", "-A"]).await?.expect_failure()?;
-            harness::error::ensure(failure.contains("quorum"), || failure.clone())
+            stoa_harness::error::ensure(failure.contains("quorum"), || failure.clone())
         })
         .await?;
         cluster.finish();
@@ -62,7 +62,7 @@ async fn check_list(cluster: &TestCluster, members: usize, text: &str) -> TestRe
     wait::until(text, TIMEOUT, async || {
         let list = cluster.stoa(&["member", "list"]).await?;
         let is_right = list.stdout.lines().count() == members + 1 && list.stderr.contains(text);
-        harness::error::ensure(is_right, || format!("{list:?}"))
+        stoa_harness::error::ensure(is_right, || format!("{list:?}"))
     })
     .await
 }

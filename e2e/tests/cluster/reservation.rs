@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
 use kube::{Api, ResourceExt};
-use manifests::explain::Cause;
-use manifests::kinds::{Agent, Reservation};
-use manifests::lifecycle::TaskState::Running;
+use stoa_manifests::explain::Cause;
+use stoa_manifests::kinds::{Agent, Reservation};
+use stoa_manifests::lifecycle::TaskState::Running;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -92,7 +92,7 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
     });
 }
 
-fn mentions_reservation(task: &manifests::kinds::Task) -> bool {
+fn mentions_reservation(task: &stoa_manifests::kinds::Task) -> bool {
     let waiting = task
         .status
         .as_ref()

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use harness::process::{ProcessSpec, TestProcess};
-use harness::{TestResult, connect, error, host, objects, process, wait};
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, connect, error, host, objects, process, wait};
 use kube::Client;
-use manifests::kinds::{RestartPolicy, Task, TaskStatus};
-use manifests::lifecycle::TaskState::{Killed, Running};
+use stoa_manifests::kinds::{RestartPolicy, Task, TaskStatus};
+use stoa_manifests::lifecycle::TaskState::{Killed, Running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,10 +86,10 @@ async fn wait_ready(up: &mut TestProcess, data: &Path) -> TestResult<Client> {
     wait::until("the cluster to be ready", TIMEOUT, async || {
         up.ensure_alive()?;
         let client = connect::from_kubeconfig(&data.join("kubeconfig")).await?;
-        let agents: kube::Api<manifests::kinds::Agent> = kube::Api::all(client.clone());
+        let agents: kube::Api<stoa_manifests::kinds::Agent> = kube::Api::all(client.clone());
         let agent = agents.get("a1").await?;
         let phase = agent.status.unwrap_or_default().phase;
-        let ready = phase == manifests::kinds::AgentPhase::Ready;
+        let ready = phase == stoa_manifests::kinds::AgentPhase::Ready;
         error::ensure(ready, || format!("agent a1 is {phase:?}"))?;
         Ok(client)
     })

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, host, objects, process, wait};
+use stoa_harness::{ClusterConfig, TestCluster, host, objects, process, wait};
 use kube::Api;
 use kube::api::DeleteParams;
-use manifests::kinds::{Agent, Task};
-use manifests::lifecycle::TaskState::{Finished, Pending, Running};
+use stoa_manifests::kinds::{Agent, Task};
+use stoa_manifests::lifecycle::TaskState::{Finished, Pending, Running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -56,7 +56,7 @@ fn agents_report_changes_since_the_snapshot_after_a_restore() {
         objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
         wait::until("an event about the unknown task", TIMEOUT, async || {
             let events = cluster.stoa(&["events"]).await?.ok()?;
-            harness::error::ensure(events.contains("default/newer"), || events)
+            stoa_harness::error::ensure(events.contains("default/newer"), || events)
         })
         .await?;
         let agents: Api<Agent> = Api::all(client.clone());
@@ -76,7 +76,7 @@ fn agents_report_changes_since_the_snapshot_after_a_restore() {
         }
         wait::until("all deleted tasks to be gone", TIMEOUT, async || {
             let left = objects::list_tasks(&client).await?.len();
-            harness::error::ensure(left == 1, || format!("{left} are left"))
+            stoa_harness::error::ensure(left == 1, || format!("{left} are left"))
         })
         .await?;
         let mut lines: Vec<String> = std::fs::read_to_string(&runs)?

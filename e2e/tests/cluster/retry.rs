@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, host, objects};
-use manifests::duration::Span;
-use manifests::kinds::{RestartPolicy, Retry};
-use manifests::lifecycle::TaskState::{Failed, Finished};
+use stoa_harness::{ClusterConfig, TestCluster, host, objects};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{RestartPolicy, Retry};
+use stoa_manifests::lifecycle::TaskState::{Failed, Finished};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,12 +42,12 @@ fn failing_task_is_retried_up_to_its_limit() {
         assert_eq!(third.status.unwrap_or_default().attempt, 2);
         // `stoa wait` waits for the last attempt, not for one that will be retried.
         let lines = || std::fs::read_to_string(&file).unwrap_or_default();
-        let all_ran = harness::wait::until("three runs of `never`", TIMEOUT, async || {
+        let all_ran = stoa_harness::wait::until("three runs of `never`", TIMEOUT, async || {
             let runs = lines()
                 .lines()
                 .filter(|line| line.starts_with("never "))
                 .count();
-            harness::error::ensure(runs >= 3, lines)
+            stoa_harness::error::ensure(runs >= 3, lines)
         });
         all_ran.await?;
         let never = objects::wait_for_state(&client, "never", Failed, TIMEOUT).await?;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
 use kube::Client;
 use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
 use serde_json::{Value, json};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
-use manifests::lifecycle::TaskState::Running;
+use stoa_manifests::lifecycle::TaskState::Running;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -2,7 +2,7 @@
 //! client of the leader writes it without a pause.
 
 use futures::future::try_join_all;
-use harness::{ClusterConfig, TestCluster, host};
+use stoa_harness::{ClusterConfig, TestCluster, host};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{Patch, PatchParams};

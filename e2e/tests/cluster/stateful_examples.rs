@@ -1,7 +1,7 @@
 //! The server accepts the examples of stateful systems, with each kind of distribution.
 //! `stoa-e2e systems` runs them.
 
-use harness::{ClusterConfig, TestCluster, host};
+use stoa_harness::{ClusterConfig, TestCluster, host};
 
 /// A distribution, and what it puts into the manifest.
 const SOURCES: [(&str, &str); 4] = [

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, problems, wait};
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, problems, wait};
 use k8s_openapi::jiff::Timestamp;
 
 const TIMEOUT: Duration = Duration::from_secs(90);

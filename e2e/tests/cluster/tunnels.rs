@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::pki::ClusterCa;
+use stoa_apiserver::pki::ClusterCa;
 use futures::future::try_join_all;
-use harness::{
+use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, objects, process,
     wait,
 };
 use http_body_util::BodyExt;
-use manifests::lifecycle::TaskState::{Finished, Running};
+use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

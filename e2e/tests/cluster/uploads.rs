@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::{TestResult, connect, error, host, wait};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::{TestResult, connect, error, host, wait};
 use kube::Client;
-use manifests::kinds::upload::{Upload, UploadChunk, UploadResponse};
+use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadResponse};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 

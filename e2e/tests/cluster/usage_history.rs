@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use harness::{
+use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, command, connect, error, host, objects, wait,
 };
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
-use manifests::kinds::RestartPolicy;
+use stoa_manifests::kinds::RestartPolicy;
 use serde_json::json;
-use usage_history::{UsageHistory, UsageSample};
+use stoa_usage_history::{UsageHistory, UsageSample};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -180,7 +180,7 @@ async fn wait_for(
             .first()
             .map(|one| one.sum);
         sum.filter(is_met)
-            .ok_or_else(|| harness::TestError::new(format!("{sum:?}")))
+            .ok_or_else(|| stoa_harness::TestError::new(format!("{sum:?}")))
     })
     .await
 }

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use harness::connect::{self, RawResponse};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_harness::connect::{self, RawResponse};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::{Client, ResourceExt};
-use manifests::lifecycle::TaskState::Running;
+use stoa_manifests::lifecycle::TaskState::Running;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

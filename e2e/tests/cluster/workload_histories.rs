@@ -1,8 +1,8 @@
 //! Short random histories of each kind of workload, on simulated nodes. `stoa-e2e compare` runs
 //! longer ones beside Kubernetes' controllers.
 
-use harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
-use harness::{ClusterConfig, TestCluster, compare, error, host};
+use stoa_harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
+use stoa_harness::{ClusterConfig, TestCluster, compare, error, host};
 
 #[test]
 fn workloads_settle_after_every_step() {

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use harness::host;
-use harness::prerequisite::Prerequisite;
+use stoa_harness::host;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::Trial;
 use tokio::process::Command;
 
@@ -21,7 +21,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 /// Each test in the file has its own timeout. On a busy host, their sum can exceed that of
-/// `harness::command`.
+/// `stoa_harness::command`.
 fn run_file(file: &Path) {
     // Chromium aborts its requests when another test adds an address to the host.
     host::run_isolated(async || {

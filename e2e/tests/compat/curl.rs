@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, host};
+use stoa_harness::{ClusterConfig, TestCluster, host};
 
 use crate::session::{self, SessionTools};
 

@@ -7,7 +7,7 @@ mod owners;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host, wait};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};

@@ -9,7 +9,7 @@ pub(crate) mod tenant;
 
 use std::path::{Path, PathBuf};
 
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
 use serde_json::Value;
 
 use crate::session::{self, SessionTools};

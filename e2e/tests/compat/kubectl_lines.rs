@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use harness::host;
+use stoa_harness::host;
 use tokio::process::Command;
 
 pub(crate) fn stoa_does_what_kubectl_does(dir: &Path) {

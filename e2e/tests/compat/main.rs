@@ -20,7 +20,7 @@ mod stoa;
 
 use std::process::ExitCode;
 
-use harness::prerequisite::Prerequisite;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {

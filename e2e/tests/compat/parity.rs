@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 use serde_json::Value;
 
 const OBJECTS: &str = "
@@ -105,7 +105,7 @@ pub(crate) fn stoa_prints_what_kubectl_prints(_: &Path) {
                 )?;
             }
         }
-        harness::error::ensure(differences.is_empty(), || differences)?;
+        stoa_harness::error::ensure(differences.is_empty(), || differences)?;
         cluster.finish();
         Ok(())
     });

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 
 pub(crate) fn the_client_works_unmodified(dir: &Path) {
     host::run_test(async || {

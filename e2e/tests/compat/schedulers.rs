@@ -11,9 +11,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::prerequisite::Prerequisite;
-use harness::process::{self, ProcessSpec, TestProcess};
-use harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects, wait};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::process::{self, ProcessSpec, TestProcess};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects, wait};
 use libtest_mimic::Trial;
 use serde_json::{Value, json};
 
@@ -73,7 +73,7 @@ async fn locality(mut program: Vec<OsString>) -> TestResult<()> {
     let leader = cluster.leader().await?;
     wait::until("the kubeconfig to list all servers", TIMEOUT, async || {
         let file = kube::config::Kubeconfig::read_from(cluster.kubeconfig(&leader))?;
-        let servers = client::kubeconfig::servers(&file, None);
+        let servers = stoa_client::kubeconfig::servers(&file, None);
         error::ensure(servers.len() == 3, || format!("{servers:?}"))
     })
     .await?;

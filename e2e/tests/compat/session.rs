@@ -12,7 +12,7 @@ mod run;
 use std::path::PathBuf;
 
 use futures::StreamExt;
-use harness::{TestCluster, TestError, TestResult, host};
+use stoa_harness::{TestCluster, TestError, TestResult, host};
 
 pub(crate) use lines::{json_matches_by_subset, lines_match_with_wildcards};
 pub(crate) use parse::{SessionFile, session_syntax_is_parsed};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 
 use crate::session::{self, SessionTools};
 

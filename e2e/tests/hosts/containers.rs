@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {

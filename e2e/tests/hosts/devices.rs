@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use csi::message::{
+use stoa_csi::message::{
     AllocateResponse, AllocatedDevice, ContainerAllocation, CsiCall, DeviceIdLists,
     DevicePluginOptions, DevicePluginOptionsRequest, DevicePluginRegistration, ListDevicesRequest,
     PluginDevice, PluginDeviceList,
 };
-use csi::{GrpcRequest, GrpcResponse, Status};
+use stoa_csi::{GrpcRequest, GrpcResponse, Status};
 use futures::{StreamExt, stream};
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
-use harness::problems::ProblemState::{Gone, Listed};
-use harness::{TestResult, error, host, objects, problems, wait};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{TestResult, error, host, objects, problems, wait};
 use libtest_mimic::Trial;
 use rustix::mount::{MountFlags, mount};
 use tonic_prost::ProstCodec;
@@ -262,14 +262,14 @@ async fn device_plugin() -> TestResult<()> {
 
 /// Starts a plugin with the healthy devices `a` and `c`. Both are a device that containers lack by default.
 async fn register_plugin() -> TestResult<()> {
-    let listener = csi::listen(&Path::new(PLUGINS).join("card.sock"))?;
-    tokio::spawn(csi::serve(listener, |request| Box::pin(route(request))));
+    let listener = stoa_csi::listen(&Path::new(PLUGINS).join("card.sock"))?;
+    tokio::spawn(stoa_csi::serve(listener, |request| Box::pin(route(request))));
     let request = DevicePluginRegistration {
         version: "v1beta1".to_owned(),
         endpoint: "card.sock".to_owned(),
         resource_name: "example.com/card".to_owned(),
     };
-    let registered = csi::call(&Path::new(PLUGINS).join("kubelet.sock"), request, TIMEOUT).await;
+    let registered = stoa_csi::call(&Path::new(PLUGINS).join("kubelet.sock"), request, TIMEOUT).await;
     error::ensure(registered.is_ok(), || format!("{registered:?}"))
 }
 
@@ -293,7 +293,7 @@ async fn route(request: GrpcRequest) -> GrpcResponse {
         }
         DevicePluginOptionsRequest::PATH => {
             let options = async |_: DevicePluginOptionsRequest| Ok(DevicePluginOptions::default());
-            csi::unary(request, options).await
+            stoa_csi::unary(request, options).await
         }
         DeviceIdLists::PATH => {
             let allocate = async |request: DeviceIdLists| {
@@ -308,7 +308,7 @@ async fn route(request: GrpcRequest) -> GrpcResponse {
                 }];
                 Ok(AllocateResponse { containers })
             };
-            csi::unary(request, allocate).await
+            stoa_csi::unary(request, allocate).await
         }
         _ => Status::unimplemented("no such method").into_http(),
     }

@@ -1,7 +1,7 @@
 //! Services as nftables rules, with real packets. `e2e/clients/services.py` has the scenario.
 
-use harness::prerequisite::Prerequisite;
-use harness::{command, host};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{command, host};
 use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {

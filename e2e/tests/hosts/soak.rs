@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
-use harness::host;
-use harness::prerequisite::Prerequisite;
+use stoa_harness::host;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::Trial;
 
 /// Its own network namespace leaves the default ports to other tests.

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use harness::host;
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
+use stoa_harness::host;
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::Trial;
 
 /// Monitoring, policies, certificates, an autoscaler and sign-in.

@@ -22,7 +22,7 @@ const KUBERNETES_FIELDS: &str = "\
     Task.spec.volumes.projected Task.spec.volumes.secret Task.status.containers Task.status.ports";
 
 pub(crate) fn render() -> String {
-    let definitions = manifests::kinds::definitions();
+    let definitions = stoa_manifests::kinds::definitions();
     let mut page = FieldsPage {
         text: table_head(&["kind", "resource", "short names", "scope"]),
         listed: Vec::new(),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use harness::{TestResult, command, host};
+use stoa_harness::{TestResult, command, host};
 
 use crate::reference::{code, prose, row, table_head};
 

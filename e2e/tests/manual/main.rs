@@ -13,8 +13,8 @@ mod tutorials;
 
 use std::process::ExitCode;
 
-use harness::prerequisite::Prerequisite;
-use harness::{command, host};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{command, host};
 use libtest_mimic::Arguments;
 
 fn main() -> ExitCode {

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use harness::cluster::READY_TIMEOUT;
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::cluster::READY_TIMEOUT;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 
 use crate::reference::{code, row, table_head};
 

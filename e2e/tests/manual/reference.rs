@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{TestError, TestResult, host};
+use stoa_harness::{TestError, TestResult, host};
 
 const UPDATE_ENV: &str = "STOA_UPDATE_DOCS";
 

@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::process::{self, ProcessSpec, TestProcess};
-use harness::{TestResult, command, error, host, wait};
+use stoa_harness::process::{self, ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, command, error, host, wait};
 use tempfile::TempDir;
 
 use crate::page::{self, TutorialCommand};

@@ -10,9 +10,9 @@
 use std::ffi::OsString;
 use std::fs;
 
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
-use harness::{TestResult, command, containers, error, host};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, command, containers, error, host};
 use libtest_mimic::Trial;
 
 use crate::page::{self, TutorialCommand, TutorialStep};

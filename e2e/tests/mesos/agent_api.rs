@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::{self, MesosWireFormat, RecordIoDecoder};
-use harness::cluster::{ClusterConfig, TestCluster};
-use harness::mesos::http::{RawHttpConnection, RawHttpRequest, RawHttpResponse, round_trip};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{TestResult, connect, error, host, wait};
+use stoa_mesos_types::wire::{self, MesosWireFormat, RecordIoDecoder};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::mesos::http::{RawHttpConnection, RawHttpRequest, RawHttpResponse, round_trip};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{TestResult, connect, error, host, wait};
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat::Protobuf;
-use harness::mesos::client::MesosEndpoint;
-use harness::mesos::http;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::prerequisite::Prerequisite;
-use harness::{TestResult, connect, error, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
+use stoa_harness::mesos::client::MesosEndpoint;
+use stoa_harness::mesos::http;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, connect, error, host, wait};
 use kube::Client;
 use libtest_mimic::Trial;
 use serde_json::{Value, json};

@@ -1,9 +1,9 @@
-//! Tests tasks on a custom executor: `harness::mesos::executor`, started by an agent.
+//! Tests tasks on a custom executor: `stoa_harness::mesos::executor`, started by an agent.
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::executor::{base64, decode_text};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{TestResult, host};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::executor::{base64, decode_text};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{TestResult, host};
 use serde_json::{Value, json};
 
 use crate::lifecycle::start_small_cluster;
@@ -22,7 +22,7 @@ pub(crate) fn runs_tasks_and_exchanges_messages() {
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
         launch(&mut framework, MesosWireFormat::Json, &[("stays", "stay")]).await?;
         framework.wait_for_state("stays", "TASK_RUNNING").await?;
-        let name = ::mesos::names::task(framework.id(), "stays");
+        let name = stoa_mesos_types::names::task(framework.id(), "stays");
         let logs = cluster.stoa(&["logs", &name]).await?;
         assert!(logs.stderr.contains("custom executor"), "{}", logs.stderr);
         assert_eq!(logs.ok()?, "starting\n");

@@ -3,15 +3,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ::mesos::wire::MesosWireFormat;
-use harness::cluster::{READY_TIMEOUT, TestCluster};
-use harness::mesos::executor::base64;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
-use harness::{TestError, TestResult, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::cluster::{READY_TIMEOUT, TestCluster};
+use stoa_harness::mesos::executor::base64;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestError, TestResult, host, wait};
 use libtest_mimic::Trial;
-use runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::run::RunDir;
 use serde_json::{Value, json};
 
 use crate::executor::large_offer;

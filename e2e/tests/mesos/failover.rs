@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::{Api, Client};
-use manifests::kinds::Framework;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Framework;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,9 +12,9 @@ mod singularity;
 
 use std::ffi::OsString;
 
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
-use harness::{TestResult, command, containers, host};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, command, containers, host};
 use libtest_mimic::Trial;
 
 use crate::lifecycle::start_small_cluster;

@@ -7,10 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::command::{self, CommandOutput};
-use harness::mesos::installer::InstallCache;
-use harness::prerequisite::Prerequisite;
-use harness::{ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, wait};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::mesos::installer::InstallCache;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, wait};
 use kube::Client;
 use libtest_mimic::Trial;
 use serde_json::{Value, json};

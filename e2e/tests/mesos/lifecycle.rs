@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::client::MesosEndpoint;
-use harness::mesos::http;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::client::MesosEndpoint;
+use stoa_harness::mesos::http;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use serde_json::{Value, json};
 
 /// Starts one server and one agent with ample capacity.

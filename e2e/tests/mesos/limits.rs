@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat::Json;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::prerequisite::Prerequisite;
-use harness::{TestResult, connect, error, host, objects, wait};
+use stoa_mesos_types::wire::MesosWireFormat::Json;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, connect, error, host, objects, wait};
 use kube::Client;
 use libtest_mimic::Trial;
 use serde_json::{Value, json};

@@ -26,7 +26,7 @@ mod volumes;
 
 use std::process::ExitCode;
 
-use harness::prerequisite::Prerequisite;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {

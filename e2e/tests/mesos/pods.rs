@@ -1,10 +1,10 @@
 //! Tests task groups in the default executor, which Marathon and the DC/OS SDK call pods.
 
-use ::mesos::wire::MesosWireFormat;
-use harness::cluster::TestCluster;
-use harness::mesos::http::{self, RawHttpRequest};
-use harness::mesos::scheduler::{self, TestScheduler, command_task};
-use harness::{TestResult, host};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::cluster::TestCluster;
+use stoa_harness::mesos::http::{self, RawHttpRequest};
+use stoa_harness::mesos::scheduler::{self, TestScheduler, command_task};
+use stoa_harness::{TestResult, host};
 use serde_json::{Value, json};
 
 use crate::executor::large_offer;

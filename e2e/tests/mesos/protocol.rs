@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat::Protobuf;
-use harness::mesos::http::{self, RawHttpRequest};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
+use stoa_harness::mesos::http::{self, RawHttpRequest};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat::Protobuf;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::prerequisite::Prerequisite;
-use harness::{ClusterConfig, TestCluster, error, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{ClusterConfig, TestCluster, error, host, wait};
 use libtest_mimic::Trial;
 use serde_json::json;
 

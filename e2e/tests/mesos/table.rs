@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::mesos::table::{CallTable, TableContext, change_field};
-use harness::{TestCluster, TestResult, error, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::mesos::table::{CallTable, TableContext, change_field};
+use stoa_harness::{TestCluster, TestResult, error, host, wait};
 use kube::Api;
-use manifests::kinds::Framework;
+use stoa_manifests::kinds::Framework;
 use serde_json::{Value, json};
 
 use crate::lifecycle::start_small_cluster;

@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::executor::base64;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::multi_host::namespaces;
-use harness::prerequisite::Prerequisite;
-use harness::{TestResult, error, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::executor::base64;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::multi_host::namespaces;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, error, host, wait};
 use libtest_mimic::Trial;
 use serde_json::{Value, json};
 

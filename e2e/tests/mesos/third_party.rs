@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use harness::mesos::flink::{self, Flink};
-use harness::mesos::installer::InstallCache;
-use harness::mesos::pymesos::{self, PYTHONS, Python};
-use harness::mesos::sharing;
-use harness::mesos::spark::{self, Spark};
-use harness::prerequisite::Prerequisite;
-use harness::{TestResult, host};
+use stoa_harness::mesos::flink::{self, Flink};
+use stoa_harness::mesos::installer::InstallCache;
+use stoa_harness::mesos::pymesos::{self, PYTHONS, Python};
+use stoa_harness::mesos::sharing;
+use stoa_harness::mesos::spark::{self, Spark};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, host};
 use libtest_mimic::Trial;
 
 /// Tasks per batch. The `stoa-e2e` command uses 500.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::client::MesosEndpoint;
-use harness::mesos::http::{RawHttpConnection, RawHttpRequest};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{TestError, TestResult, connect, error, host, process, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::client::MesosEndpoint;
+use stoa_harness::mesos::http::{RawHttpConnection, RawHttpRequest};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{TestError, TestResult, connect, error, host, process, wait};
 use serde_json::{Value, json};
 
 use crate::lifecycle::start_small_cluster;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::http::{self, RawHttpRequest};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::prerequisite::Prerequisite;
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::http::{self, RawHttpRequest};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 use kube::Api;
 use kube::api::ListParams;
 use libtest_mimic::Trial;
-use manifests::kinds::{Reservation, VolumeObject};
+use stoa_manifests::kinds::{Reservation, VolumeObject};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +87,7 @@ pub(crate) async fn offer_with(
             return Ok(offer);
         }
         framework.accept(&offer, &[]).await?;
-        Err(harness::TestError::new(format!(
+        Err(stoa_harness::TestError::new(format!(
             "{offer} lacks some of {}",
             json!(wanted)
         )))

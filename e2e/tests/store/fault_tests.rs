@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use harness::error;
-use harness::fault_test::linearizability::{self, FaultMode};
-use harness::fault_test::mutants::{StoreMutant, test_mutant};
-use harness::fault_test::{bit_rot, catchup, disk_full, kills, power, rolling, votes};
-use harness::host::{run_isolated, run_test};
+use stoa_harness::error;
+use stoa_harness::fault_test::linearizability::{self, FaultMode};
+use stoa_harness::fault_test::mutants::{StoreMutant, test_mutant};
+use stoa_harness::fault_test::{bit_rot, catchup, disk_full, kills, power, rolling, votes};
+use stoa_harness::host::{run_isolated, run_test};
 
 pub(crate) fn leader_kills_lose_no_writes() {
     run_test(async || {

@@ -11,7 +11,7 @@ mod store_cluster;
 
 use std::process::ExitCode;
 
-use harness::prerequisite::Prerequisite;
+use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {

@@ -2,12 +2,12 @@
 //! fault that the harness can inject.
 
 use bytes::Bytes;
-use harness::host::run_test;
-use harness::node::CallError;
-use harness::node::wire::NodeReadMode;
-use harness::store_cluster::{StoreCluster, StoreClusterConfig};
-use harness::{TestResult, error};
-use store::{Txn, TxnOp, TxnOutcome};
+use stoa_harness::host::run_test;
+use stoa_harness::node::CallError;
+use stoa_harness::node::wire::NodeReadMode;
+use stoa_harness::store_cluster::{StoreCluster, StoreClusterConfig};
+use stoa_harness::{TestResult, error};
+use stoa_store::{Txn, TxnOp, TxnOutcome};
 
 fn put(key: &'static str, value: &'static str) -> Txn {
     Txn {

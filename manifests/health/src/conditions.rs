@@ -4,8 +4,8 @@
 //! `workload.rs` judge.
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::condition::Condition;
-use manifests::kinds::agent;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::agent;
 
 use self::ConditionMeaning::{Informs, ProblemIfFalse, ProblemIfTrue, StuckIfFalse, StuckIfTrue};
 use crate::level::HealthLevel::{Degraded, Failing};
@@ -68,13 +68,13 @@ const VOLUME_AND_CLAIM: KindConditions = &[
     // It repeats the phase and `FileSystemFailed`. The phase `Lost` is a problem of any kind.
     ("Ready", Informs),
     ("FileSystemFailed", ProblemIfTrue(Failing)),
-    (manifests::storage::FILLING_UP, ProblemIfTrue(Degraded)),
+    (stoa_manifests::storage::FILLING_UP, ProblemIfTrue(Degraded)),
     // It is a permanent property of the host's file system.
     ("SpaceNotReserved", Informs),
-    (manifests::storage::import::IMPORTED, Informs),
+    (stoa_manifests::storage::import::IMPORTED, Informs),
     ("Resizing", StuckIfTrue),
     // It waits for a Pod that mounts the claim.
-    (manifests::csi::RESIZE_PENDING, Informs),
+    (stoa_manifests::csi::RESIZE_PENDING, Informs),
     ("ControllerResizeError", ProblemIfTrue(Degraded)),
 ];
 

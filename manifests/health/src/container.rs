@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
 
-use manifests::lifecycle::AGENT_STOPPED;
+use stoa_manifests::lifecycle::AGENT_STOPPED;
 
 use crate::level::Health;
 

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::fmt;
 
-use manifests::condition::Condition;
-use manifests::dependency::{
+use stoa_manifests::condition::Condition;
+use stoa_manifests::dependency::{
     Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef, applies_to_next_run,
 };
-use manifests::kinds::{Task, TaskGroup};
-use manifests::workload::{IndexParent, IndexParentState, IndexSet, blocking_cause};
+use stoa_manifests::kinds::{Task, TaskGroup};
+use stoa_manifests::workload::{IndexParent, IndexParentState, IndexSet, blocking_cause};
 
 use crate::level::{Health, HealthLevel};
 

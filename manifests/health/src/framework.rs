@@ -1,6 +1,6 @@
 //! The health of a framework.
 
-use manifests::kinds::FrameworkStatus;
+use stoa_manifests::kinds::FrameworkStatus;
 
 use crate::level::{Health, HealthLevel};
 

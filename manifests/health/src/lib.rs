@@ -29,7 +29,7 @@ mod framework;
 mod reservation;
 
 use jiff::Timestamp;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
 
 pub use container::recent_restart;
@@ -47,7 +47,7 @@ pub const PODS_HEALTHY: &str = "PodsHealthy";
 #[must_use]
 pub fn of_object(object: &Value, now: Timestamp) -> Option<Health> {
     match (object["apiVersion"].as_str()?, object["kind"].as_str()?) {
-        (manifests::kinds::API_VERSION, "Task") => {
+        (stoa_manifests::kinds::API_VERSION, "Task") => {
             Some(of_task(&codec::from_value(object).ok()?, now))
         }
         ("v1", "Pod") => Some(of_pod(&codec::from_value(object).ok()?, now)),

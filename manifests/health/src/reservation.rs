@@ -1,6 +1,6 @@
 //! The health of a reservation.
 
-use manifests::kinds::ReservationStatus;
+use stoa_manifests::kinds::ReservationStatus;
 
 use crate::level::{Health, HealthLevel};
 

@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::explain::Cause;
-use manifests::kinds::{Task, TaskStatus};
-use manifests::lifecycle::{AGENT_REBOOTED, TaskState};
+use stoa_manifests::explain::Cause;
+use stoa_manifests::kinds::{Task, TaskStatus};
+use stoa_manifests::lifecycle::{AGENT_REBOOTED, TaskState};
 
 use crate::container::{self, CRASH_LOOP, RESTART_MEMORY_MAX, RESTART_MEMORY_MIN};
 use crate::dependency::UnmetDependency;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::selector::{format_selector, selector_of};
-use manifests::workload::{ARRAY_MANAGER, IndexParent, IndexParentState, required_completions};
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::selector::{format_selector, selector_of};
+use stoa_manifests::workload::{ARRAY_MANAGER, IndexParent, IndexParentState, required_completions};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -244,7 +244,7 @@ impl WorkloadView {
             let parents = IndexParent::all_of(&self.metadata);
             return UnmetDependency::of_indexes(parents, &status.conditions);
         }
-        let parents = manifests::dependency::of_job(self.metadata.annotations.as_ref());
+        let parents = stoa_manifests::dependency::of_job(self.metadata.annotations.as_ref());
         UnmetDependency::among(parents, &status.conditions)
     }
 

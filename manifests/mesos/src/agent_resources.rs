@@ -8,10 +8,10 @@ mod writes;
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::{
+use stoa_manifests::kinds::{
     OfferSpec, OfferedReservation, OfferedVolume, TaskSpec, Volume, VolumeReference,
 };
-use manifests::resources::{CPUS, DISK, Resources};
+use stoa_manifests::resources::{CPUS, DISK, Resources};
 use serde_json::{Value, json};
 
 pub use self::operation::{OperationAuthor, OperationError};

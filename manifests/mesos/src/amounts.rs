@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, ResourceList, Resources};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, ResourceList, Resources};
 use serde_json::{Value, json};
 
 /// Bytes in a Mesos MB.

@@ -1,8 +1,8 @@
 //! The parts of a `TaskStatus` that Mesos's command executor adds: the results of the task's checks,
 //! and how a task that was killed ends.
 
-use manifests::kinds::TaskStatus;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::TaskStatus;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use crate::message::MesosTaskStatus;

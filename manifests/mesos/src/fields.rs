@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::Value;
 
 use crate::wire;

@@ -12,12 +12,12 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
-use manifests::codec;
-use manifests::duration::Span;
-use manifests::kinds::{
+use stoa_manifests::codec;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{
     KillPolicy, MEMORY_UNLIMITED_BYTES, MesosContainer, MesosTask, Security, TaskSpec,
 };
-use manifests::resources::{MEM, ResourceList, Resources};
+use stoa_manifests::resources::{MEM, ResourceList, Resources};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 mod roles;
 
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 use sha2::{Digest, Sha256};
 
-pub use manifests::kinds::pool::DEFAULT_POOL;
+pub use stoa_manifests::kinds::pool::DEFAULT_POOL;
 
 pub use self::roles::{pool, role};
 

@@ -1,6 +1,6 @@
 //! The `network_infos` of a task's status: the address at which the task is reached.
 
-use manifests::kinds::{MesosTask, TaskStatus};
+use stoa_manifests::kinds::{MesosTask, TaskStatus};
 use serde_json::json;
 
 use crate::message::{MesosTaskStatus, NetworkRequest};

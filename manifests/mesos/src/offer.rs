@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{Maintenance, OfferSpec};
-use manifests::resources::CPUS;
+use stoa_manifests::kinds::{Maintenance, OfferSpec};
+use stoa_manifests::resources::CPUS;
 use serde_json::{Value, json};
 
 use crate::agent_resources::AgentResources;

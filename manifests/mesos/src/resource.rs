@@ -1,7 +1,7 @@
 //! `MesosResource`: one `Resource` message, with its reservations and its persistent volume.
 
-use manifests::codec;
-use manifests::resources::{CPUS, DISK, Resources};
+use stoa_manifests::codec;
+use stoa_manifests::resources::{CPUS, DISK, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

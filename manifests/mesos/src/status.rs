@@ -1,8 +1,8 @@
 //! Converts a task's status to the Mesos `TaskStatus` message.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::{AgentPhase, AgentStatus, Task, TaskStatus};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{AgentPhase, AgentStatus, Task, TaskStatus};
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use crate::message::{FrameworkInfo, MesosContainerStatus, MesosId, MesosTaskStatus};
@@ -84,7 +84,7 @@ pub const fn state(state: TaskState) -> &'static str {
 #[must_use]
 pub fn reported_state(status: &TaskStatus) -> TaskState {
     let is_withheld = status.state == TaskState::Unreachable
-        && status.reason.as_deref() == Some(manifests::lifecycle::MOST_AGENTS_SILENT);
+        && status.reason.as_deref() == Some(stoa_manifests::lifecycle::MOST_AGENTS_SILENT);
     match (is_withheld, &status.started_at) {
         (false, _) => status.state,
         (true, Some(_)) => TaskState::Running,

@@ -4,8 +4,8 @@
 //! always written as doubles, bytes as padded Base64, and empty lists are omitted. Unset fields
 //! stay unset: callers apply Mesos's defaults themselves.
 //!
-//! Start with `messages.txt`, the schema of all messages, in the format of `proto_codec::table`.
-//! The decoders (`json.rs`, `proto_codec::read`) and the encoder (`write.rs`) are driven by that
+//! Start with `messages.txt`, the schema of all messages, in the format of `stoa_proto_codec::table`.
+//! The decoders (`json.rs`, `stoa_proto_codec::read`) and the encoder (`write.rs`) are driven by that
 //! table and have no per-message code.
 
 mod json;
@@ -16,10 +16,10 @@ mod write;
 
 use std::sync::LazyLock;
 
-use manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES, SCHEDULER_CALL_VALUES_MAX};
-use proto_codec::error::ProtoDecodeError;
-use proto_codec::read::{self, ProtoDecodeRules};
-use proto_codec::table::{self, ProtoSchemaTable};
+use stoa_manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES, SCHEDULER_CALL_VALUES_MAX};
+use stoa_proto_codec::error::ProtoDecodeError;
+use stoa_proto_codec::read::{self, ProtoDecodeRules};
+use stoa_proto_codec::table::{self, ProtoSchemaTable};
 use serde_json::Value;
 
 pub use records::{RecordIoDecoder, record};

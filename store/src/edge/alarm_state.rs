@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use log_throttle::LogThrottle;
+use stoa_log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use crate::divergence::DigestMismatch;

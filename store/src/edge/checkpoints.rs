@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log_throttle::LogThrottle;
+use stoa_log_throttle::LogThrottle;
 use tokio::time::Instant;
 use tracing::Instrument;
 

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log_throttle::LogThrottle;
+use stoa_log_throttle::LogThrottle;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 

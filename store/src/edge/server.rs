@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use log_throttle::LogThrottle;
+use stoa_log_throttle::LogThrottle;
 use openraft::Snapshot;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};

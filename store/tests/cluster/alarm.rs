@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use store::faults::{FailpointAction, Faults, Point};
-use store::{ReplicatedStore, StartError, StoreBootstrap, TxnError};
+use stoa_store::faults::{FailpointAction, Faults, Point};
+use stoa_store::{ReplicatedStore, StartError, StoreBootstrap, TxnError};
 
 use crate::StoreTestResult;
 use crate::support::{

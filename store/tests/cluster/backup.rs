@@ -4,11 +4,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use store::backup::{
+use stoa_store::backup::{
     ArchiveDefect, BackupSummary, LostPeriod, RestoreError, RestoreOptions, cluster_id, restore,
     scan, verify,
 };
-use store::{KvItem, ReplicatedStore, StartError, TxnOp};
+use stoa_store::{KvItem, ReplicatedStore, StartError, TxnOp};
 
 use super::StoreTestResult;
 use super::support::{StoreTestCluster, converged, must_put, put, txn};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use store::faults::Point;
-use store::{Faults, NewMember, ReplicatedStore, StartError, TxnError};
+use stoa_store::faults::Point;
+use stoa_store::{Faults, NewMember, ReplicatedStore, StartError, TxnError};
 
 use crate::StoreTestResult;
 use crate::recover::left_reason;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use store::faults::{FailpointAction, Point};
-use store::{ControllerState, ReplicatedStore, Txn, TxnGuard, TxnOutcome};
+use stoa_store::faults::{FailpointAction, Point};
+use stoa_store::{ControllerState, ReplicatedStore, Txn, TxnGuard, TxnOutcome};
 
 use crate::StoreTestResult;
 use crate::silence::started;

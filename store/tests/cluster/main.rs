@@ -17,7 +17,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use store::{
+use stoa_store::{
     KvItem, NewMember, RaftRole, StartError, StoreBootstrap, TxnError, TxnGuard, TxnOp, TxnOutcome,
 };
 use support::{
@@ -69,7 +69,7 @@ async fn a_single_replica_writes_reads_and_persists() -> StoreTestResult {
         Some(&b"v3"[..])
     );
 
-    let twice = store::Txn {
+    let twice = stoa_store::Txn {
         request_id: 99,
         ..put("once", "1")
     };
@@ -134,7 +134,7 @@ async fn a_restart_survives_damaged_generations() -> StoreTestResult {
 }
 
 /// Writes enough for several checkpoints, so that both generations are there and the log is purged.
-async fn filled(cluster: &StoreTestCluster, prefix: &str) -> store::ReplicaStatus {
+async fn filled(cluster: &StoreTestCluster, prefix: &str) -> stoa_store::ReplicaStatus {
     let replica = cluster.start("a").await;
     for n in 0..60_u8 {
         // One value has several parts.
@@ -334,7 +334,7 @@ async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> StoreTestResul
     assert!(second.store.oldest_revision() > 0);
     assert!(matches!(
         second.store.changes(0),
-        Err(store::Compacted { .. })
+        Err(stoa_store::Compacted { .. })
     ));
     assert_eq!(second.store.status().role, RaftRole::Learner);
 
@@ -445,11 +445,11 @@ async fn writes_need_a_majority_and_untrusted_peers_get_no_response() -> StoreTe
     cluster.limits.request_timeout = Duration::from_secs(3);
     let mut replicas = cluster.start_all().await;
     leader(&replicas).await;
-    let stranger = StoreTestCa::new().tls(store::PEER_SERVER_NAME);
+    let stranger = StoreTestCa::new().tls(stoa_store::PEER_SERVER_NAME);
     let agent = cluster.ca.tls("agent-1");
     for tls in [stranger, agent] {
         let tcp = tokio::net::TcpStream::connect(cluster.addr("a")).await?;
-        let name = rustls_pki_types::ServerName::try_from(store::PEER_SERVER_NAME)?;
+        let name = rustls_pki_types::ServerName::try_from(stoa_store::PEER_SERVER_NAME)?;
         let greeted = tokio_rustls::TlsConnector::from(tls.client)
             .connect(name, tcp)
             .await;

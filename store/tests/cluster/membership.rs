@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use store::{MembershipRefusal, NewMember, RaftRole, ReplicatedStore, TxnError, TxnOutcome};
+use stoa_store::{MembershipRefusal, NewMember, RaftRole, ReplicatedStore, TxnError, TxnOutcome};
 use tokio::task::JoinHandle;
 
 use crate::StoreTestResult;

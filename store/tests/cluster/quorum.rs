@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use store::faults::{FailpointAction, Faults, Point};
-use store::{NodeId, ReplicatedStore, TxnError};
+use stoa_store::faults::{FailpointAction, Faults, Point};
+use stoa_store::{NodeId, ReplicatedStore, TxnError};
 
 use crate::StoreTestResult;
 use crate::support::{StoreTestCluster, TestReplica, converged, must_put, until};

@@ -4,9 +4,9 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use store::backup::{RecoverError, SurvivingMember};
-use store::faults::{FailpointAction, Point};
-use store::{ReplicatedStore, StartError, TxnError};
+use stoa_store::backup::{RecoverError, SurvivingMember};
+use stoa_store::faults::{FailpointAction, Point};
+use stoa_store::{ReplicatedStore, StartError, TxnError};
 
 use super::StoreTestResult;
 use super::support::{StoreTestCluster, TestReplica, converged, leader, must_put, until};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use store::faults::{FailpointAction, Faults, Point};
-use store::{Reachability, ReplicatedStore, TxnError};
+use stoa_store::faults::{FailpointAction, Faults, Point};
+use stoa_store::{Reachability, ReplicatedStore, TxnError};
 use tokio::time::Instant;
 
 use crate::support::{

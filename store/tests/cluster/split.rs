@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
-use store::backup::backup_of_stopped;
-use store::faults::{FailpointAction, Point};
-use store::{Faults, ReplicatedStore, SplitSide, StartError, Txn, TxnError};
+use stoa_store::backup::backup_of_stopped;
+use stoa_store::faults::{FailpointAction, Point};
+use stoa_store::{Faults, ReplicatedStore, SplitSide, StartError, Txn, TxnError};
 
 use super::StoreTestResult;
 use super::recover::{left_reason, survivor};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use store::{
+use stoa_store::{
     NodeId, Options, PeerTls, ReplicaStatus, ReplicatedStore, Service, StartError, StoreBootstrap,
     StoreLimits, Txn, TxnGuard, TxnOp, TxnOutcome,
 };
@@ -80,7 +80,7 @@ impl StoreTestCa {
 /// A running replica.
 pub(crate) struct TestReplica {
     pub(crate) store: ReplicatedStore,
-    run: JoinHandle<Result<(), store::TxnError>>,
+    run: JoinHandle<Result<(), stoa_store::TxnError>>,
     stop: CancellationToken,
 }
 
@@ -101,7 +101,7 @@ impl TestReplica {
     }
 
     /// Returns the service's result once it has stopped on its own.
-    pub(crate) async fn wait_for_exit(self) -> Result<(), store::TxnError> {
+    pub(crate) async fn wait_for_exit(self) -> Result<(), stoa_store::TxnError> {
         tokio::time::timeout(TIMEOUT, self.run)
             .await
             .unwrap()
@@ -187,9 +187,9 @@ impl StoreTestCluster {
             api_addr: format!("api-{name}:7443"),
             peer_addr,
             bootstrap,
-            tls: self.ca.tls(store::PEER_SERVER_NAME),
+            tls: self.ca.tls(stoa_store::PEER_SERVER_NAME),
             limits: self.limits.clone(),
-            faults: store::Faults::default(),
+            faults: stoa_store::Faults::default(),
         }
     }
 
@@ -259,7 +259,7 @@ impl StoreTestCluster {
         name: &str,
         through: &ReplicatedStore,
     ) -> (NodeId, StoreBootstrap) {
-        let member = store::NewMember {
+        let member = stoa_store::NewMember {
             name: name.to_owned(),
             peer_addr: self.addr(name).to_owned(),
             api_addr: format!("api-{name}:7443"),

@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use store::faults::{FailpointAction, Faults, Point};
-use store::{ReplicatedStore, TxnError};
+use stoa_store::faults::{FailpointAction, Faults, Point};
+use stoa_store::{ReplicatedStore, TxnError};
 
 use crate::StoreTestResult;
 use crate::support::{StoreTestCluster, TestReplica, metric, must_put, put_until_purged, until};

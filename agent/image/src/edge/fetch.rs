@@ -24,10 +24,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
-use runtime::edge::files::disk_space::clear_except_logs;
-use runtime::{FetchSpec, RunId};
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use stoa_runtime::edge::files::disk_space::clear_except_logs;
+use stoa_runtime::{FetchSpec, RunId};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;

@@ -28,11 +28,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use runtime::RunId;
-use runtime::container_spec::UnpackedImage;
-use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
-use runtime::edge::files::sync_dir;
-use runtime::edge::kernel::clock;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::UnpackedImage;
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use stoa_runtime::edge::files::sync_dir;
+use stoa_runtime::edge::kernel::clock;
 use rustix::fs::syncfs;
 use tracing::{info, warn};
 

@@ -12,8 +12,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use runtime::edge::files::tree;
-use runtime::edge::kernel::id_map::{file_owner, opaque_xattr};
+use stoa_runtime::edge::files::tree;
+use stoa_runtime::edge::kernel::id_map::{file_owner, opaque_xattr};
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, XattrFlags, chmodat, chownat, fchmod,
     fchown, fgetxattr, flistxattr, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat,

@@ -8,8 +8,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use jiff::Timestamp;
-use runtime::RunId;
-use runtime::container_spec::UnpackedImage;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::UnpackedImage;
 use rustix::process::geteuid;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -347,7 +347,7 @@ fn decompress(
 }
 
 fn disk_error(error: &FetchError) -> ImageErrorKind {
-    ImageErrorKind::Host(client::error_chain(error))
+    ImageErrorKind::Host(stoa_client::error_chain(error))
 }
 
 /// Reports the number of unpacked layers until the future is dropped.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use tar::Archive;
 
 use super::origin::{LayerOrigin, ResolvedImage, verify_digest};

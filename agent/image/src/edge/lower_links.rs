@@ -14,8 +14,8 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Component, Path, PathBuf};
 
-use runtime::edge::files::tree;
-use runtime::edge::kernel::id_map::opaque_xattr;
+use stoa_runtime::edge::files::tree;
+use stoa_runtime::edge::kernel::id_map::opaque_xattr;
 use rustix::fs::lgetxattr;
 
 use super::layer_dir::FileAttributes;

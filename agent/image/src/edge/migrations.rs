@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use runtime::edge::files::write_atomic;
+use stoa_runtime::edge::files::write_atomic;
 
 use crate::image_store::{ImageNameRecord, key};
 use crate::name::ImageName;

@@ -4,7 +4,7 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;

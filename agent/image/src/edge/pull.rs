@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use runtime::RunId;
-use runtime::container_spec::UnpackedImage;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::UnpackedImage;
 use rustix::process::geteuid;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::edge::outgoing::REDIRECTS_MAX;
+use stoa_client::edge::outgoing::REDIRECTS_MAX;
 use http::header::{ACCEPT, HeaderMap, WWW_AUTHENTICATE};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;

@@ -18,7 +18,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use runtime::RunSpec;
+use stoa_runtime::RunSpec;
 use rustix::process::geteuid;
 use serde_json::{Value, json};
 use tar::{Builder, Header};

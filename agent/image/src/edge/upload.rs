@@ -12,10 +12,10 @@ use std::{fs, thread};
 
 use bytes::{Buf, Bytes};
 use futures::{Stream, StreamExt};
-use manifests::kinds::upload::{UploadContent, UploadSpec};
-use runtime::RunId;
-use runtime::edge::files::item_list::ItemList;
-use runtime::edge::kernel::clock;
+use stoa_manifests::kinds::upload::{UploadContent, UploadSpec};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::item_list::ItemList;
+use stoa_runtime::edge::kernel::clock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::ImageManager;

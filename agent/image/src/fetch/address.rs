@@ -4,9 +4,9 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::edge::outgoing::resolve_location;
+use stoa_client::edge::outgoing::resolve_location;
 use http::Uri;
-use manifests::validate::uris::redacted;
+use stoa_manifests::validate::uris::redacted;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 /// An HTTP(S) URL. It is displayed without its credentials and query.

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use client::edge::outgoing::FailedResponse;
+use stoa_client::edge::outgoing::FailedResponse;
 use http::StatusCode;
 
 /// Why a file could not be fetched.

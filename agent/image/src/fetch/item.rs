@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::Uri;
-use manifests::validate::uris::{self, UriSource};
-use runtime::FetchSpec;
+use stoa_manifests::kinds::Uri;
+use stoa_manifests::validate::uris::{self, UriSource};
+use stoa_runtime::FetchSpec;
 
 use super::address::FetchUrl;
 use super::format::ArchiveFormat;

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 
-use manifests::validate::uris::is_reserved_output_name;
+use stoa_manifests::validate::uris::is_reserved_output_name;
 
 /// A path relative to the sandbox root, with only normal components. The root is the empty path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

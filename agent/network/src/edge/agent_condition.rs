@@ -1,9 +1,9 @@
 //! Writes the conditions that the agent reports in its Agent object.
 
-use client::Api;
+use stoa_client::Api;
 use kube::api::{Patch, PatchParams};
-use manifests::condition::{self, Condition};
-use manifests::kinds::Agent;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::Agent;
 use serde_json::json;
 
 /// Sets a condition on the Agent object. The patch is conditional on the resourceVersion, because a

@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use runtime::RunId;
-use runtime::edge::kernel::{clock, rootless};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::kernel::{clock, rootless};
 use rustix::io::Errno;
 use tokio::sync::watch;
 use tracing::warn;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use manifests::kinds::agent::NETWORK_DEGRADED;
-use runtime::host_problem::HostProblem;
+use stoa_manifests::kinds::agent::NETWORK_DEGRADED;
+use stoa_runtime::host_problem::HostProblem;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 

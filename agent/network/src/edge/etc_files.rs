@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use manifests::kinds::{MesosContainer, PodSettings};
-use runtime::RunId;
-use runtime::container_spec::{RunContainers, RunNetwork};
-use runtime::edge::kernel::host;
+use stoa_manifests::kinds::{MesosContainer, PodSettings};
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::{RunContainers, RunNetwork};
+use stoa_runtime::edge::kernel::host;
 
 use super::NetworkManager;
 use super::network_dir::NetworkDir;

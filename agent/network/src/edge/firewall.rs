@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::{fs, io};
 
-use runtime::host_problem::HostProblem;
+use stoa_runtime::host_problem::HostProblem;
 use rustix::io::Errno;
 use tracing::info;
 

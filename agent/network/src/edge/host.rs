@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::{fs, thread};
 
-use runtime::RunId;
-use runtime::host_problem::HostProblem;
+use stoa_runtime::RunId;
+use stoa_runtime::host_problem::HostProblem;
 
 use super::bridge::{self, is_bridged_traffic_filtered};
 use super::firewall::{HostFirewall, legacy_problem, read_tables};

@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddrV4;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
-use services::{PortForward, ServiceProtocol};
+use stoa_services::{PortForward, ServiceProtocol};
 
 /// The kernel reduces it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4_096;

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use runtime::edge::files::write_atomic;
-use runtime::edge::kernel::clock;
+use stoa_runtime::edge::files::write_atomic;
+use stoa_runtime::edge::kernel::clock;
 use tracing::warn;
 
 use crate::link::Mac;

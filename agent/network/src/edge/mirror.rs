@@ -1,6 +1,6 @@
 //! In-memory copies of watched objects, for the cluster network and for policies.
 
-use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::Resource;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;

@@ -8,10 +8,10 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use manifests::codec;
-use runtime::RunId;
-use runtime::edge::files::data_dir::remove_tree;
-use runtime::edge::files::write_atomic;
+use stoa_manifests::codec;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::remove_tree;
+use stoa_runtime::edge::files::write_atomic;
 use tracing::warn;
 
 use super::namespace;

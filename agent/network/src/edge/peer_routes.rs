@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 
-use manifests::kinds::pod_network::PodRouting;
+use stoa_manifests::kinds::pod_network::PodRouting;
 
 use super::bridge::ensure_sysctl;
 use super::reconcile::RepairPass;

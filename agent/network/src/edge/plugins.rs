@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use manifests::codec;
-use runtime::RunId;
+use stoa_manifests::codec;
+use stoa_runtime::RunId;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;

@@ -8,18 +8,18 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::Api;
-use client::{ListWatchUpdate, Reflector};
+use stoa_client::Api;
+use stoa_client::{ListWatchUpdate, Reflector};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
 use kube::api::ListParams;
-use manifests::kinds::Task;
-use manifests::kinds::agent::NETWORK_POLICY_UNENFORCED;
-use manifests::kinds::peer_set::PeerSet;
-use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork};
-use runtime::RunId;
-use runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::agent::NETWORK_POLICY_UNENFORCED;
+use stoa_manifests::kinds::peer_set::PeerSet;
+use stoa_manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

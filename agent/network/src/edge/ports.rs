@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use runtime::edge::kernel::rootless;
+use stoa_runtime::edge::kernel::rootless;
 use rustix::net::{SocketFlags, accept_with};
-use services::{PortForward, ServiceProtocol};
+use stoa_services::{PortForward, ServiceProtocol};
 use tokio::time::sleep;
 
 use crate::port::{PortProtocol, PublishedPort};

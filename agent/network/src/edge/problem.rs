@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use client::Api;
-use client::{Backoff, error_chain};
+use stoa_client::Api;
+use stoa_client::{Backoff, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::condition::Condition;
-use manifests::kinds::Agent;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::Agent;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use runtime::RunId;
-use runtime::edge::kernel::rootless::in_bridge_namespace;
-use runtime::host_problem::HostProblem;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::kernel::rootless::in_bridge_namespace;
+use stoa_runtime::host_problem::HostProblem;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 

@@ -1,7 +1,7 @@
 //! `PolicyHost`: what the rules of policies depend on besides runs, policies and PeerSets.
 
 use k8s_openapi::api::networking::v1::IPBlock;
-use manifests::subnet::{Ipv4Range, Subnet};
+use stoa_manifests::subnet::{Ipv4Range, Subnet};
 
 use super::PortMatch;
 

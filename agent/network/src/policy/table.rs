@@ -22,7 +22,7 @@
 
 use std::net::Ipv4Addr;
 
-use runtime::INGRESS_MARK;
+use stoa_runtime::INGRESS_MARK;
 
 use super::{AllowRule, PeerMatch, PolicyTable, TrafficDirection};
 use crate::nftables::batch::{BaseChain, NetfilterHook, NftBatch};

@@ -1,6 +1,6 @@
 //! Compiles policies for one run, and checks what they allow.
 
-use manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerSetSpec};
+use stoa_manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerSetSpec};
 use serde_json::{Value, json};
 
 use super::*;
@@ -149,7 +149,7 @@ fn a_tenant_admits_no_address_that_a_pod_of_another_tenant_may_have() {
         tenants: vec!["a".to_owned()],
         ..PeerSetSpec::default()
     };
-    let spec = json!(manifests::kinds::tenant::network_policy("a").spec);
+    let spec = json!(stoa_manifests::kinds::tenant::network_policy("a").spec);
     let admitted = "Ingress [10.192.0.2] [0.0.0.0-10.191.255.255,10.192.4.7,10.208.0.0-255.255.255.255] \
                     [gateways of 10.192.0.0/12] []";
     assert_eq!(

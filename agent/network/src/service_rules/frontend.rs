@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use services::{
+use stoa_services::{
     EndpointScope, RouteEndpoint, ServiceId, ServicePortId, ServicePortRoute, ServiceProtocol,
     SourceRange,
 };

@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use services::ServiceProtocol;
+use stoa_services::ServiceProtocol;
 
 use super::frontend::TrafficOrigin;
 use super::objects::{FrontendMaps, HAIRPINS, MARK_CHAIN, number};

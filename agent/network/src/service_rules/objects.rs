@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::net::SocketAddrV4;
 
-use services::{ServicePortId, ServiceProtocol, SourceRange};
+use stoa_services::{ServicePortId, ServiceProtocol, SourceRange};
 use sha2::{Digest, Sha256};
 
 use super::frontend::{Frontend, FrontendKey, TrafficOrigin};

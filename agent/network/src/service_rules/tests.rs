@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use services::{
+use stoa_services::{
     EndpointHost, EndpointProximity, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId,
 };
 

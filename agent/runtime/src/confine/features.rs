@@ -1,6 +1,6 @@
 //! What an agent can do on its host.
 
-use manifests::kinds::Ability;
+use stoa_manifests::kinds::Ability;
 
 use super::{IsolationStep, ProcessIdentity};
 

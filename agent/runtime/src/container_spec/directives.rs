@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{PilotSpec, RestartPolicy};
-use manifests::references::TaskReferences;
+use stoa_manifests::kinds::{PilotSpec, RestartPolicy};
+use stoa_manifests::references::TaskReferences;
 use serde::{Deserialize, Serialize};
 
 use super::{

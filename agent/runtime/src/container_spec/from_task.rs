@@ -6,12 +6,12 @@ use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, EnvVar, HostPathVolumeSource, ResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::submission::Submission;
-use manifests::kinds::{
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::{
     BoundClaim, Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference, escape_references,
 };
-use manifests::resources::{CPUS, DISK, MEM, PORTS, ResourceList, canonical};
+use stoa_manifests::resources::{CPUS, DISK, MEM, PORTS, ResourceList, canonical};
 
 use super::{ContainerRole, NetworkMode, RunContainer, RunContainers, SHM_VOLUME};
 

@@ -1,6 +1,6 @@
 //! The part of a run's containers that comes from its submitter's shell.
 
-use manifests::kinds::submission::{Script, SealedVariables, Submission};
+use stoa_manifests::kinds::submission::{Script, SealedVariables, Submission};
 
 use super::{ContainerRole, RunContainer, RunContainers};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::ContainerPort;
-use manifests::signal::parse_signal;
+use stoa_manifests::signal::parse_signal;
 
 use super::PlanContext;
 use super::expand::expand;

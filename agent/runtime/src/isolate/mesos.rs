@@ -1,6 +1,6 @@
 //! What differs in the plan of a Mesos task: its user, rlimits and capabilities.
 
-use manifests::kinds::MesosContainer;
+use stoa_manifests::kinds::MesosContainer;
 
 use super::PlanContext;
 use super::files::mask_except_sandbox;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::submission::Script;
+use stoa_manifests::kinds::submission::Script;
 
 use super::command::ARGS_BYTES_MAX;
 use super::{PlanContext, script};

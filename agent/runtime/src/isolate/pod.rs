@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Sysctl};
-use manifests::kinds::PodSettings;
-use manifests::resources::{CPUS, MEM};
-use manifests::sizes::{limits_of, requests_of};
+use stoa_manifests::kinds::PodSettings;
+use stoa_manifests::resources::{CPUS, MEM};
+use stoa_manifests::sizes::{limits_of, requests_of};
 
 use super::PlanContext;
 use crate::confine::{IsolationStep, OomPriority};

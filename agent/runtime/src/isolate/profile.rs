@@ -1,6 +1,6 @@
 //! Parses seccomp profile files in the format of Docker, Podman and the kubelet.
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::Deserialize;
 
 use crate::confine::capability::bit;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::submission::{Script, expand_file_pattern};
+use stoa_manifests::kinds::submission::{Script, expand_file_pattern};
 
 use super::PlanContext;
 use super::expand::expand;

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     Capabilities, Container, ContainerPort, EnvVar, SeccompProfile, SecretVolumeSource,
     SecurityContext, VolumeMount,
 };
-use manifests::kinds::{PodSettings, Security, Volume};
+use stoa_manifests::kinds::{PodSettings, Security, Volume};
 use serde_json::{Value, json};
 
 use super::*;

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::VolumeMount;
-use manifests::kinds::Volume;
+use stoa_manifests::kinds::Volume;
 
 use super::PlanContext;
 use super::expand::expand;

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use manifests::kinds::PilotSpec;
-use manifests::workload::IndexSet;
+use stoa_manifests::kinds::PilotSpec;
+use stoa_manifests::workload::IndexSet;
 
 use super::IndexRunId;
 
@@ -100,7 +100,7 @@ impl PilotCursor {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::PilotRange;
+    use stoa_manifests::kinds::PilotRange;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, SecretKeySelector};
-use manifests::kinds::{MesosSecretVariable, Task};
+use stoa_manifests::kinds::{MesosSecretVariable, Task};
 use serde::{Deserialize, Serialize};
 
 use super::RunSpec;

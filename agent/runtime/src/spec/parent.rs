@@ -3,7 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::VolumeMount;
-use manifests::kinds::{Task, Volume};
+use stoa_manifests::kinds::{Task, Volume};
 use serde::{Deserialize, Serialize};
 
 use super::RunSpec;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use manifests::mesos_dns;
+use stoa_manifests::mesos_dns;
 
 use super::DnsConfig;
 use crate::record::ServiceTarget;

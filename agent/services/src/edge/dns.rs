@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, thread};
 
-use client::recorder::EventReport;
+use stoa_client::recorder::EventReport;
 use domain::base::iana::OptRcode;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ObjectReference;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::edge::event_writer::{EventPacing, EventWriter};
-use client::rate_limit::TokenRate;
-use client::recorder::{EventGrouping, EventPolicy, EventReport, event_source, object_reference};
+use stoa_client::edge::event_writer::{EventPacing, EventWriter};
+use stoa_client::rate_limit::TokenRate;
+use stoa_client::recorder::{EventGrouping, EventPolicy, EventReport, event_source, object_reference};
 use k8s_openapi::api::core::v1::ObjectReference;
 
 use super::handle::ServicesHandle;

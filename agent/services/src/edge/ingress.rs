@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use futures::future::BoxFuture;
 use k8s_openapi::api::networking::v1::Ingress;
 use tokio::net::TcpListener;

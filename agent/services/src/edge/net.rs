@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-pub(super) use runtime::edge::kernel::dial::connect_udp;
-use runtime::edge::kernel::dial::{connect_as_ingress, connect_for_task};
+pub(super) use stoa_runtime::edge::kernel::dial::connect_udp;
+use stoa_runtime::edge::kernel::dial::{connect_as_ingress, connect_for_task};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};

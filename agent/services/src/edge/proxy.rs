@@ -7,7 +7,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::sync::{Arc, Mutex};
 
-use client::{Backoff, random_u64};
+use stoa_client::{Backoff, random_u64};
 use futures::future::BoxFuture;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::sleep;

@@ -6,9 +6,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use log_throttle::LogThrottle;
-use manifests::codec;
-use runtime::edge::files::write_atomic;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::codec;
+use stoa_runtime::edge::files::write_atomic;
 use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

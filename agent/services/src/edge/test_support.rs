@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;

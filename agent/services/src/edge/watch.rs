@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use futures::future::BoxFuture;
 use kube::Resource;
-use log_throttle::LogThrottle;
-use manifests::kinds::Agent;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::kinds::Agent;
 use serde::de::DeserializeOwned;
 use tracing::warn;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use client::ListWatchUpdate;
-use client::reflector::{Reflector, WatchedKey};
+use stoa_client::ListWatchUpdate;
+use stoa_client::reflector::{Reflector, WatchedKey};
 use k8s_openapi::api::networking::v1::IngressClass;
-use manifests::kinds::ingress_parameters::{
+use stoa_manifests::kinds::ingress_parameters::{
     IngressParameters, IngressParametersSpec, parameters_name,
 };
 

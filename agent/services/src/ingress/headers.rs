@@ -1,7 +1,7 @@
 //! Applies the snippets that change headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use manifests::ingress::{EditedMessage, HeaderEdit};
+use stoa_manifests::ingress::{EditedMessage, HeaderEdit};
 
 use super::policy::expand;
 use super::request::ClientRequest;

@@ -1,6 +1,6 @@
 //! The annotations that apply to a whole host, whichever of its Ingresses has them.
 
-use manifests::ingress::{ClientCertificateAuth, HeaderEdit};
+use stoa_manifests::ingress::{ClientCertificateAuth, HeaderEdit};
 
 use super::rules::{IngressPathRule, IngressRecord, PathKind};
 

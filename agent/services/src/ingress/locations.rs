@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::ingress::location_regex;
+use stoa_manifests::ingress::location_regex;
 use regex::bytes::Regex;
 
 use super::rules::{IngressPathRule, PathKind};

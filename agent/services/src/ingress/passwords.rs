@@ -1,7 +1,7 @@
 //! Checks passwords against the hashes that `htpasswd` and `openssl passwd` write.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use manifests::wire::ConfigData;
+use stoa_manifests::wire::ConfigData;
 use md5::{Digest, Md5};
 use sha_crypt::{PasswordVerifier, ShaCrypt};
 use sha1::Sha1;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, COOKIE, HOST, LOCATION, ORIGIN, VARY};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
-use manifests::ingress::{
+use stoa_manifests::ingress::{
     AccessRules, Canary, CookieAffinity, CorsPolicy, EditedMessage, ExternalAuth, HttpsRedirect,
     Redirects, UrlTemplate, UrlVariable,
 };

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use client::rate_limit::{KeyedTokenBuckets, TokenRate};
-use manifests::ingress::ClientRateLimit;
+use stoa_client::rate_limit::{KeyedTokenBuckets, TokenRate};
+use stoa_manifests::ingress::ClientRateLimit;
 
 /// Maximum number of clients that are remembered. Further ones share one limit.
 const CLIENTS_MAX: usize = 10_000;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use client::recorder::{EventReport, object_reference};
+use stoa_client::recorder::{EventReport, object_reference};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use kube::ResourceExt;
-use manifests::ingress::{
+use stoa_manifests::ingress::{
     AccessRules, BackendProtocol, IngressSettings, ProblemEffect, UrlTemplate, path_regex,
 };
-use manifests::wire::{
+use stoa_manifests::wire::{
     ANY_HOST, SharedName, hosts_without_secret, ingress_certificates, ingress_class,
     ingress_conflicts, ingress_hosts, is_builtin_ingress,
 };

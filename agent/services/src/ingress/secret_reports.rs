@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use client::recorder::EventReport;
-use manifests::wire::{ANY_HOST, NO_DEFAULT_CERTIFICATE};
+use stoa_client::recorder::EventReport;
+use stoa_manifests::wire::{ANY_HOST, NO_DEFAULT_CERTIFICATE};
 
 use super::hosts::{IngressTable, SecretKey, SecretUse};
 use super::rules::IngressRecord;

@@ -1,6 +1,6 @@
 //! Tests of the Ingress's decisions.
 
-use client::ListWatchUpdate::{Deleted, Item};
+use stoa_client::ListWatchUpdate::{Deleted, Item};
 use http::{Request, StatusCode};
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::json;

@@ -3,7 +3,7 @@
 //! It is only reported. The Ingress serves a certificate regardless, because its clients decide.
 
 use jiff::Timestamp;
-use manifests::wire::{ANY_HOST, ConfigData, DEFAULT_HOST};
+use stoa_manifests::wire::{ANY_HOST, ConfigData, DEFAULT_HOST};
 use rustls_pki_types::CertificateRevocationListDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::recorder::EventReport;
+use stoa_client::recorder::EventReport;
 
 use super::hosts::IngressTable;
 use super::policy::ACME_PATH;

@@ -1,6 +1,6 @@
 //! Tests of the routing table.
 
-use client::ListWatchUpdate::{Deleted, Item, Reset, Synced};
+use stoa_client::ListWatchUpdate::{Deleted, Item, Reset, Synced};
 use serde_json::json;
 
 use super::*;

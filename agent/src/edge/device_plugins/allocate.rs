@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use csi::message::{
+use stoa_csi::message::{
     CsiCall, DeviceChoice, DeviceIdList, DeviceIdLists, DevicePluginOptionsRequest,
     PreferredDevicesRequest,
 };
-use runtime::RunId;
-use runtime::container_spec::RunContainers;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::RunContainers;
 
 use super::DevicePlugins;
 use crate::device_plugin::{allocation_edits, run_share};
@@ -119,7 +119,7 @@ impl PluginSnapshot {
     }
 
     async fn call<C: CsiCall>(&self, request: C) -> Result<C::Response, String> {
-        let response = csi::call(&self.socket, request, CALL_TIMEOUT).await;
+        let response = stoa_csi::call(&self.socket, request, CALL_TIMEOUT).await;
         response.map_err(|error| error.to_string())
     }
 }

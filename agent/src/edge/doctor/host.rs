@@ -3,13 +3,13 @@
 use std::io;
 use std::path::Path;
 
-use runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
-use runtime::edge::files::disk_space::measure;
-use runtime::edge::kernel::clock::is_synchronised;
-use runtime::edge::kernel::host::{features, is_noexec};
-use runtime::edge::kernel::selinux::SelinuxMode;
-use runtime::edge::process::cgroup;
-use runtime::host_problem::HostProblem;
+use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
+use stoa_runtime::edge::files::disk_space::measure;
+use stoa_runtime::edge::kernel::clock::is_synchronised;
+use stoa_runtime::edge::kernel::host::{features, is_noexec};
+use stoa_runtime::edge::kernel::selinux::SelinuxMode;
+use stoa_runtime::edge::process::cgroup;
+use stoa_runtime::host_problem::HostProblem;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::process::geteuid;
 
@@ -59,7 +59,7 @@ pub(super) fn network(edits_firewall: bool) -> Vec<HostFinding> {
     as_root(
         "network",
         "the kernel's network features and the firewall",
-        || network::edge::host::problems(edits_firewall),
+        || stoa_network::edge::host::problems(edits_firewall),
     )
 }
 

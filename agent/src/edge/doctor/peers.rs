@@ -5,11 +5,11 @@
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
-use client::{Api, SharedServerList, error_chain};
+use stoa_client::{Api, SharedServerList, error_chain};
 use futures::{StreamExt, stream};
 use kube::api::ListParams;
-use manifests::kinds::pod_network::{PodBlock, PodBlockSpec, PodBlockState, PodRouting};
-use network::edge::peer_probe::{PeerProbeResult, bridge_mtu, probe_from_host};
+use stoa_manifests::kinds::pod_network::{PodBlock, PodBlockSpec, PodBlockState, PodRouting};
+use stoa_network::edge::peer_probe::{PeerProbeResult, bridge_mtu, probe_from_host};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -64,7 +64,7 @@ async fn list_blocks(plan: &DoctorPlan, servers: &[String]) -> io::Result<Option
         return Ok(None);
     };
     let tls = AgentTlsConfigs::new(&identity).map_err(io::Error::other)?;
-    let client = client::connect_with(tls.client_config(), SharedServerList::new("", servers));
+    let client = stoa_client::connect_with(tls.client_config(), SharedServerList::new("", servers));
     let listed = Api::<PodBlock>::all(client)
         .list(&ListParams::default())
         .await;

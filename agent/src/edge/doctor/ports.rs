@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
-use mesos_listener::owner::SocketTableRow;
-use network::VXLAN_PORT;
-use runtime::edge::kernel::procs;
+use stoa_mesos_listener::owner::SocketTableRow;
+use stoa_network::VXLAN_PORT;
+use stoa_runtime::edge::kernel::procs;
 use rustix::process::geteuid;
 use tokio::net::TcpSocket;
 

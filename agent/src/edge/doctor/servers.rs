@@ -2,8 +2,8 @@
 
 use std::io;
 
-use client::edge::dialler;
-use client::edge::join::server_host_port;
+use stoa_client::edge::dialler;
+use stoa_client::edge::join::server_host_port;
 use futures::future::join_all;
 use http::Response;
 use http::header::DATE;

@@ -3,9 +3,9 @@
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
-use mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
-use runtime::RunId;
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
+use stoa_runtime::RunId;
 use serde_json::{Value, json};
 
 use super::api::{self, ExecutorApiState};

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use manifests::codec;
-use runtime::edge::files::{sync_dir, write_atomic};
+use stoa_manifests::codec;
+use stoa_runtime::edge::files::{sync_dir, write_atomic};
 use tracing::warn;
 
 use crate::executor::ExecutorRecord;

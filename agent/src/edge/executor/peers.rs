@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use mesos_listener::MesosRequest;
-use mesos_listener::owner::{self, ConnectionOrigin, ProcessId, SocketHolder, SocketOwner};
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::process::{cgroup, follow};
+use stoa_mesos_listener::MesosRequest;
+use stoa_mesos_listener::owner::{self, ConnectionOrigin, ProcessId, SocketHolder, SocketOwner};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::process::{cgroup, follow};
 use tokio::task::spawn_blocking;
 
 use super::lock;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::process::cgroup::executor::resize_pending;
-use runtime::{CgroupLimits, RunId};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::process::cgroup::executor::resize_pending;
+use stoa_runtime::{CgroupLimits, RunId};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use runtime::edge::kernel;
+use stoa_runtime::edge::kernel;
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
 

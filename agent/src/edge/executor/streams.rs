@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
-use mesos_listener::RecordSender;
-use runtime::RunId;
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_listener::RecordSender;
+use stoa_runtime::RunId;
 use serde_json::Value;
 use tracing::debug;
 

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use runtime::container_spec::{ContainerRole, RunContainer};
-use runtime::edge::files::output::instances::{LogInstance, LogInstances};
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::segments::MAIN_PROCESS;
-use runtime::edge::process::follow::spec_or_default;
+use stoa_runtime::container_spec::{ContainerRole, RunContainer};
+use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::segments::MAIN_PROCESS;
+use stoa_runtime::edge::process::follow::spec_or_default;
 
 /// Returns the name of the requested container, or of the first main container if the request names
 /// none. Also works before the run has started.

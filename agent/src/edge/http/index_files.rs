@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use axum::http::StatusCode;
-use manifests::kinds::{RemovedFiles, RemovedFilesKind};
-use runtime::edge::files::journal::{JournaledRun, JournaledRuns};
-use runtime::edge::files::run::RunDir;
-use runtime::pilot::IndexRunId;
+use stoa_manifests::kinds::{RemovedFiles, RemovedFilesKind};
+use stoa_runtime::edge::files::journal::{JournaledRun, JournaledRuns};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::pilot::IndexRunId;
 use tokio::task::spawn_blocking;
 
 /// Why a run's files cannot be sent.

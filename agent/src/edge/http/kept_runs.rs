@@ -8,11 +8,11 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
-use manifests::kinds::RemovedFilesKind;
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::disk_space::removable_logs;
-use runtime::edge::files::journal::journal_path;
+use stoa_manifests::kinds::RemovedFilesKind;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::disk_space::removable_logs;
+use stoa_runtime::edge::files::journal::journal_path;
 
 use super::check_namespace;
 use crate::edge::executor::files::query_value;
@@ -92,9 +92,9 @@ mod tests {
     use http_body_util::BodyExt;
     use jiff::Timestamp;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-    use manifests::kinds::RemovedFiles;
-    use runtime::RunSpec;
-    use runtime::edge::files::disk_space::remove_run_files;
+    use stoa_manifests::kinds::RemovedFiles;
+    use stoa_runtime::RunSpec;
+    use stoa_runtime::edge::files::disk_space::remove_run_files;
     use tower::ServiceExt;
 
     use super::*;

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
 };
-use manifests::wire::{KUBELET_PAGES, PODS_PAGE};
+use stoa_manifests::wire::{KUBELET_PAGES, PODS_PAGE};
 use tower::ServiceExt;
 
 use super::AgentRouters;
@@ -69,7 +69,7 @@ fn failure(error: &kube::Error) -> (StatusCode, String) {
     let (code, cause) = if let kube::Error::Api(status) = error {
         (status.code, status.message.clone())
     } else {
-        (503, client::error_chain(error))
+        (503, stoa_client::error_chain(error))
     };
     let code = StatusCode::from_u16(code).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
     if code != StatusCode::SERVICE_UNAVAILABLE {
@@ -100,7 +100,7 @@ impl KubeletAccess {
         };
         let body = serde_json::to_vec(&review).map_err(kube::Error::SerdeError)?;
         let text = self.send(Method::POST, REVIEW_PATH, token, body).await?;
-        let review = manifests::codec::from_str::<SelfSubjectAccessReview>(&text).ok();
+        let review = stoa_manifests::codec::from_str::<SelfSubjectAccessReview>(&text).ok();
         Ok(review.and_then(|it| it.status).is_some_and(|it| it.allowed))
     }
 

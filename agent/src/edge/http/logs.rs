@@ -13,15 +13,15 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use bytes::Bytes;
-use client::channel::STDOUT;
-use client::pipe::{PipeChunk, PipeMessage};
+use stoa_client::channel::STDOUT;
+use stoa_client::pipe::{PipeChunk, PipeMessage};
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use runtime::edge::files::journal;
-use runtime::edge::files::output::instances::{LogInstance, LogInstances};
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::segments::LogSegments;
-use runtime::edge::kernel::inotify::FileWatcher;
+use stoa_runtime::edge::files::journal;
+use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::segments::LogSegments;
+use stoa_runtime::edge::kernel::inotify::FileWatcher;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 

@@ -10,12 +10,12 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use client::SharedServerList;
-use client::clock::Validity;
-use manifests::wire::KnownRun;
-use network::edge::service_table::ServiceTableStats;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::disk_space;
+use stoa_client::SharedServerList;
+use stoa_client::clock::Validity;
+use stoa_manifests::wire::KnownRun;
+use stoa_network::edge::service_table::ServiceTableStats;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::disk_space;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::sync::{mpsc, oneshot};
@@ -126,7 +126,7 @@ fn add_ingress_requests(page: &mut MetricsPage, services: &ServiceNetwork) {
             page.add("ingress_requests_total", help, &labels, count);
         }
         let help = "Time from a request to the start of its response";
-        let bounds = services::DURATION_BUCKETS_MS.map(|ms| ms as f64 / 1e3);
+        let bounds = stoa_services::DURATION_BUCKETS_MS.map(|ms| ms as f64 / 1e3);
         page.add_histogram(
             "ingress_response_seconds",
             help,

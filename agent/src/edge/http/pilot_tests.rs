@@ -5,10 +5,10 @@ use std::os::unix::fs::{FileExt, symlink};
 
 use axum::http::Request;
 use http_body_util::BodyExt;
-use manifests::wire::{ArrayFilesFrame, IndexLogHeader};
-use runtime::edge::files::journal::{self, JournalWriter};
-use runtime::pilot::{IndexExit, IndexRunId};
-use runtime::{ExitCause, LogRotation, RunExit, RunSpec};
+use stoa_manifests::wire::{ArrayFilesFrame, IndexLogHeader};
+use stoa_runtime::edge::files::journal::{self, JournalWriter};
+use stoa_runtime::pilot::{IndexExit, IndexRunId};
+use stoa_runtime::{ExitCause, LogRotation, RunExit, RunSpec};
 use tempfile::TempDir;
 use tower::ServiceExt;
 

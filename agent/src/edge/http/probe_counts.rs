@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use runtime::{RunId, RunSpec};
+use stoa_runtime::{RunId, RunSpec};
 
 use crate::metrics_page::MetricsPage;
 use crate::pod_stats::HELP;

@@ -14,7 +14,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use image::edge::volume_archive::{COPY_DEPTH_MAX, pack_copy, pack_empty_copy};
+use stoa_image::edge::volume_archive::{COPY_DEPTH_MAX, pack_copy, pack_empty_copy};
 use tokio::sync::mpsc;
 use tracing::warn;
 

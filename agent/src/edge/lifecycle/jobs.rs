@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runtime::container_spec::{PlanOrigin, ProcessPlan};
-use runtime::{ExitCause, RunId};
+use stoa_runtime::container_spec::{PlanOrigin, ProcessPlan};
+use stoa_runtime::{ExitCause, RunId};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use runtime::edge::files::journal::{JournalReader, journal_path};
-use runtime::edge::files::run::RunDir;
-use runtime::edge::kernel::inotify::FileWatcher;
-use runtime::edge::process::follow;
-use runtime::pilot::{IndexRunId, JournalUpdate};
-use runtime::{RunId, RunSpec, StopReason};
+use stoa_runtime::edge::files::journal::{JournalReader, journal_path};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::kernel::inotify::FileWatcher;
+use stoa_runtime::edge::process::follow;
+use stoa_runtime::pilot::{IndexRunId, JournalUpdate};
+use stoa_runtime::{RunId, RunSpec, StopReason};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};

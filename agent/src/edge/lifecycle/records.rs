@@ -2,10 +2,10 @@
 
 use std::io;
 
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::unless_corrupt;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::follow;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::unless_corrupt;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::follow;
 
 use crate::edge::probe;
 use crate::lifecycle::state::{LifecycleRecords, LifecycleState};

@@ -4,10 +4,10 @@ use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use runtime::container_spec::{ProcessRecord, RunContainers};
-use runtime::edge::files::run::RunClaim;
-use runtime::edge::kernel::{clock, procs};
-use runtime::{Started, StopReason};
+use stoa_runtime::container_spec::{ProcessRecord, RunContainers};
+use stoa_runtime::edge::files::run::RunClaim;
+use stoa_runtime::edge::kernel::{clock, procs};
+use stoa_runtime::{Started, StopReason};
 use rustix::process::getpid;
 use serde_json::json;
 use tokio::net::TcpListener;

@@ -6,11 +6,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::edge::files::run::{RUN_STATE_FILES, RunDir};
-use runtime::edge::kernel::clock;
-use runtime::edge::kernel::inotify::FileWatcher;
-use runtime::edge::process::follow;
-use runtime::{ExitCause, RunId, RunSpec, StartBlocker, Started, StopReason};
+use stoa_runtime::edge::files::run::{RUN_STATE_FILES, RunDir};
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::kernel::inotify::FileWatcher;
+use stoa_runtime::edge::process::follow;
+use stoa_runtime::{ExitCause, RunId, RunSpec, StartBlocker, Started, StopReason};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

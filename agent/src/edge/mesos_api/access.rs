@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::error_chain;
+use stoa_client::error_chain;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Request, StatusCode};
-use manifests::wire::{
+use stoa_manifests::wire::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,
     MesosTaskPermission,
 };
-use mesos_listener::{LocalTrustPolicy, MesosRequest, text};
+use stoa_mesos_listener::{LocalTrustPolicy, MesosRequest, text};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;

@@ -1,8 +1,8 @@
 //! Parses the calls of the agent API that act on containers.
 
 use http::StatusCode;
-use manifests::codec;
-use mesos_listener::text;
+use stoa_manifests::codec;
+use stoa_mesos_listener::text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -6,19 +6,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::channel::STDERR;
+use stoa_client::channel::STDERR;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
-use manifests::wire::MesosTaskPermission::{self, Attach, Exec};
-use mesos::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
-use mesos_listener::{
+use stoa_manifests::wire::MesosTaskPermission::{self, Attach, Exec};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
+use stoa_mesos_listener::{
     MesosRequest, MesosResponse, RecordSender, RecordStreamLimits, RequestBodyStream,
     record_stream, text,
 };
-use runtime::RunId;
-use runtime::edge::process::follow;
-use runtime::exit::ToleratedInterruptions;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::process::follow;
+use stoa_runtime::exit::ToleratedInterruptions;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use http::StatusCode;
-use manifests::resources::{CPUS, DISK, GPUS, MEM};
-use mesos::{amounts, status};
-use mesos_listener::text;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::usage::{field, read_or_empty};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM};
+use stoa_mesos_types::{amounts, status};
+use stoa_mesos_listener::text;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::usage::{field, read_or_empty};
 use serde_json::{Value, json};
 
 use super::statistics::ContainerReport;

@@ -5,12 +5,12 @@ use std::ops::Add;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use manifests::resources::{CPUS, MEM};
-use mesos::amounts;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::{clock, procs};
-use runtime::edge::process::cgroup;
-use runtime::edge::process::usage::{field, read_or_empty};
+use stoa_manifests::resources::{CPUS, MEM};
+use stoa_mesos_types::amounts;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::{clock, procs};
+use stoa_runtime::edge::process::cgroup;
+use stoa_runtime::edge::process::usage::{field, read_or_empty};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;

@@ -3,11 +3,11 @@
 
 use std::io;
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::unless_corrupt;
-use runtime::edge::kernel::{clock, host};
-use runtime::isolate::command_steps;
-use runtime::{ExitCause, RunRequests};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::unless_corrupt;
+use stoa_runtime::edge::kernel::{clock, host};
+use stoa_runtime::isolate::command_steps;
+use stoa_runtime::{ExitCause, RunRequests};
 
 use super::{Step, runs_with_file};
 
@@ -54,7 +54,7 @@ fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use runtime::IsolationStep;
+    use stoa_runtime::IsolationStep;
     use serde_json::json;
 
     use super::super::testing::OldDataDir;

@@ -3,10 +3,10 @@
 
 use std::{fs, io};
 
-use runtime::container_spec::{ContainerHistory, ProcessRecord, RestartRules};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::{unless_corrupt, write_atomic};
-use runtime::edge::process::follow;
+use stoa_runtime::container_spec::{ContainerHistory, ProcessRecord, RestartRules};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::{unless_corrupt, write_atomic};
+use stoa_runtime::edge::process::follow;
 use serde_json::Value;
 
 use super::{Step, runs_with_file};

@@ -4,5 +4,5 @@ use super::Step;
 
 pub(super) const STEP: Step = Step {
     name: "image names",
-    migrate: |data_dir| image::edge::migrations::add_full_names(&data_dir.images()),
+    migrate: |data_dir| stoa_image::edge::migrations::add_full_names(&data_dir.images()),
 };

@@ -3,10 +3,10 @@
 
 use std::{fs, io};
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
-use runtime::edge::kernel::clock;
-use runtime::{Kill, StopReason};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::write_atomic;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::{Kill, StopReason};
 
 use super::{Step, runs_with_file};
 

@@ -4,8 +4,8 @@
 use std::fs::{self, File};
 use std::io;
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::sync_dir;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::sync_dir;
 
 use super::Step;
 use crate::edge::http::kubelet_port::CLOSED_MARKER;

@@ -1,7 +1,7 @@
 //! What servers of release 0.5.0 need of an agent. On a host that runs both, the package upgrades the
 //! agent together with its server, while another server may still lead with that release.
 
-use manifests::kinds::Ability;
+use stoa_manifests::kinds::Ability;
 
 /// Where they send a transfer that has `maxPauseMs`.
 pub(crate) const BOUNDED_TRANSFER_ROUTE: &str = "/v1/volumes/bounded-transfer";

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::{fs, io};
 
-use runtime::DowntimeCause;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::unless_corrupt;
-use runtime::edge::process::{downtime, follow};
+use stoa_runtime::DowntimeCause;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::unless_corrupt;
+use stoa_runtime::edge::process::{downtime, follow};
 
 use super::runs_with_file;
 

@@ -9,8 +9,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::{is_disk_full, sync_dir};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::{is_disk_full, sync_dir};
 use tracing::warn;
 
 use super::{Step, runs_with_file};
@@ -53,7 +53,7 @@ fn create_record_file(run: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use runtime::edge::files::run::RunClaim;
+    use stoa_runtime::edge::files::run::RunClaim;
     use serde_json::json;
 
     use super::super::testing::OldDataDir;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use tracing::warn;
 
 use super::{Step, list_dir};
@@ -27,7 +27,7 @@ fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::{VolumeObject, VolumeSpec};
+    use stoa_manifests::kinds::{VolumeObject, VolumeSpec};
     use serde_json::json;
 
     use super::super::testing::OldDataDir;

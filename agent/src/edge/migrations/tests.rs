@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use runtime::edge::kernel::procs;
+use stoa_runtime::edge::kernel::procs;
 use serde_json::json;
 
 use super::testing::{OldDataDir, remove_lock, snapshot};

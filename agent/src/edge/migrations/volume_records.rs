@@ -3,9 +3,9 @@
 
 use std::{fs, io};
 
-use manifests::kinds::{VolumeObject, VolumeSpec};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
+use stoa_manifests::kinds::{VolumeObject, VolumeSpec};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::write_atomic;
 use serde_json::{Map, Value};
 
 use super::{Step, list_dir};
@@ -36,7 +36,7 @@ fn with_object(json: &[u8]) -> Option<Map<String, Value>> {
     let (namespace, name) = record.get("volume")?.as_str()?.split_once('/')?;
     let mut object = VolumeObject::new(name, VolumeSpec::default());
     object.metadata.namespace = Some(namespace.to_owned());
-    mesos::names::DEFAULT_POOL.clone_into(&mut object.spec.pool);
+    stoa_mesos_types::names::DEFAULT_POOL.clone_into(&mut object.spec.pool);
     record.insert("object".to_owned(), serde_json::to_value(object).ok()?);
     Some(record)
 }
@@ -59,7 +59,7 @@ mod tests {
         old.migrate(&STEP);
 
         let json = fs::read(old.root().join("persistent/u/volume.json")).unwrap();
-        let record: PersistentRecord = manifests::codec::from_slice(&json).unwrap();
+        let record: PersistentRecord = stoa_manifests::codec::from_slice(&json).unwrap();
         assert_eq!(full_name(&record.object), "kube-system/pvc-1");
         assert_eq!(record.bytes, 8 << 20);
     }

@@ -1,13 +1,13 @@
 //! Gets from the servers an image that `stoa image load` uploaded without this agent.
 
-use client::error_chain;
-use image::edge::{ImageRequest, PullProgressFn};
-use image::error::{ImageError, ImageErrorKind};
-use image::loaded::full_name;
-use image::name::PullPolicy;
-use manifests::wire::ArchivedImage;
-use runtime::RunId;
-use runtime::container_spec::UnpackedImage;
+use stoa_client::error_chain;
+use stoa_image::edge::{ImageRequest, PullProgressFn};
+use stoa_image::error::{ImageError, ImageErrorKind};
+use stoa_image::loaded::full_name;
+use stoa_image::name::PullPolicy;
+use stoa_manifests::wire::ArchivedImage;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::UnpackedImage;
 use tokio_util::sync::CancellationToken;
 
 use super::RunPreparer;

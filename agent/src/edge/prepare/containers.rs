@@ -5,19 +5,19 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client::Backoff;
-use image::edge::ImageRequest;
-use manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, is_about_limits};
-use runtime::container_spec::{
+use stoa_client::Backoff;
+use stoa_image::edge::ImageRequest;
+use stoa_manifests::kinds::agent::{GPU_DRIVER_UNAVAILABLE, is_about_limits};
+use stoa_runtime::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
     top_layer,
 };
-use runtime::edge::kernel::selinux::SelinuxMode;
-use runtime::edge::kernel::{app_armor, host};
-use runtime::edge::process::{interrupted, prepare, script};
-use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
-use runtime::script::PreparedScript;
-use runtime::{APP_ARMOR_DEFAULT, ExitCause, IsolationStep, RunId, RunSpec, StartBlocker};
+use stoa_runtime::edge::kernel::selinux::SelinuxMode;
+use stoa_runtime::edge::kernel::{app_armor, host};
+use stoa_runtime::edge::process::{interrupted, prepare, script};
+use stoa_runtime::isolate::{complete_pod_plan, forbidden_sysctl};
+use stoa_runtime::script::PreparedScript;
+use stoa_runtime::{APP_ARMOR_DEFAULT, ExitCause, IsolationStep, RunId, RunSpec, StartBlocker};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

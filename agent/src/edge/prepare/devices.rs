@@ -5,10 +5,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use manifests::kinds::gpu::GpuDemand;
-use manifests::resources::GPUS;
-use runtime::container_spec::{PreparedResources, RunContainers};
-use runtime::{RunId, RunSpec};
+use stoa_manifests::kinds::gpu::GpuDemand;
+use stoa_manifests::resources::GPUS;
+use stoa_runtime::container_spec::{PreparedResources, RunContainers};
+use stoa_runtime::{RunId, RunSpec};
 
 use super::RunPreparer;
 use crate::device_plugin::run_share;

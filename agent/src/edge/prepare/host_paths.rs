@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use runtime::container_spec::{PreparedResources, RunContainers};
-use runtime::edge::kernel::rootless;
+use stoa_runtime::container_spec::{PreparedResources, RunContainers};
+use stoa_runtime::edge::kernel::rootless;
 
 /// Records the volumes that contain the directory `hidden`, and those of a rootless agent's user.
 pub(super) fn examine(run: &RunContainers, hidden: Option<&Path>, found: &mut PreparedResources) {

@@ -8,13 +8,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use image::edge::fetch::sandbox::Sandbox;
-use image::edge::{ImageRequest, PullProgressFn};
-use image::login::PullSecret;
-use image::name::PullPolicy;
+use stoa_image::edge::fetch::sandbox::Sandbox;
+use stoa_image::edge::{ImageRequest, PullProgressFn};
+use stoa_image::login::PullSecret;
+use stoa_image::name::PullPolicy;
 use k8s_openapi::api::core::v1::Container;
-use runtime::container_spec::{RunContainers, UnpackedImage};
-use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
+use stoa_runtime::container_spec::{RunContainers, UnpackedImage};
+use stoa_runtime::{ExitCause, RunId, RunSpec, StartBlocker};
 use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -223,7 +223,7 @@ fn image_request(
 mod tests {
     use std::sync::Arc;
 
-    use runtime::edge::files::data_dir::AgentDataDir;
+    use stoa_runtime::edge::files::data_dir::AgentDataDir;
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
 

@@ -4,8 +4,8 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 
-use runtime::container_spec::PreparedResources;
-use runtime::{RunSpec, parent_volumes};
+use stoa_runtime::container_spec::PreparedResources;
+use stoa_runtime::{RunSpec, parent_volumes};
 
 use super::RunPreparer;
 

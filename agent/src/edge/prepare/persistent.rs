@@ -6,10 +6,10 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Component, Path};
 
-use runtime::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
-use runtime::edge::kernel::{host, resolve};
-use runtime::isolate::{container_plans, find_account};
-use runtime::{IsolationStep, RunId, RunSpec};
+use stoa_runtime::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
+use stoa_runtime::edge::kernel::{host, resolve};
+use stoa_runtime::isolate::{container_plans, find_account};
+use stoa_runtime::{IsolationStep, RunId, RunSpec};
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::process::{getegid, geteuid};
 use tokio::task::spawn_blocking;
@@ -231,7 +231,7 @@ mod tests {
             );
             assert!(sandbox.join("db/data/rows").exists());
         }
-        runtime::edge::files::data_dir::remove_tree(&sandbox).unwrap();
+        stoa_runtime::edge::files::data_dir::remove_tree(&sandbox).unwrap();
         assert!(data.join("rows").exists());
     }
 }

@@ -1,9 +1,9 @@
 //! Gives a run its network, the cluster's DNS, and the variables that hold its addresses.
 
-use network::dns::ClusterDns;
-use network::{rewrite_agent_endpoint, rewrite_container_ip};
-use runtime::container_spec::{NetworkMode, PreparedResources, RunContainers};
-use runtime::{RunId, RunSpec, StartBlocker};
+use stoa_network::dns::ClusterDns;
+use stoa_network::{rewrite_agent_endpoint, rewrite_container_ip};
+use stoa_runtime::container_spec::{NetworkMode, PreparedResources, RunContainers};
+use stoa_runtime::{RunId, RunSpec, StartBlocker};
 use tokio::time::Instant;
 
 use super::containers::ProgressFn;

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use runtime::container_spec::RunContainers;
-use runtime::edge::files::run::RunDir;
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::edge::files::run::RunDir;
 
 use crate::volume::references;
 

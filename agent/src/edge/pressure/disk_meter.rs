@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use std::{fs, io};
 
-use runtime::RunId;
-use runtime::disk_space::{DiskShortage, DiskThreshold, free_wanted};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::disk_space::{measure, removable_logs};
-use runtime::edge::files::{deleted_pods, kept_runs};
+use stoa_runtime::RunId;
+use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, free_wanted};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::disk_space::{measure, removable_logs};
+use stoa_runtime::edge::files::{deleted_pods, kept_runs};
 
 use super::files::{DeletedFileHolders, FileUsage, all_run_files, files_below};
 use super::index_files::IndexUsage;

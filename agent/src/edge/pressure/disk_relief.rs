@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{RemovedFiles, RemovedFilesKind};
-use runtime::RunId;
-use runtime::disk_space::{
+use stoa_manifests::kinds::{RemovedFiles, RemovedFilesKind};
+use stoa_runtime::RunId;
+use stoa_runtime::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, imminent_exhaustion, safe_ms, shortage,
 };
-use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
-use runtime::edge::files::disk_space::{
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use stoa_runtime::edge::files::disk_space::{
     clear_fetch_cache, measure, remove_run_files, remove_with_record,
 };
-use runtime::edge::files::journal;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::kill;
+use stoa_runtime::edge::files::journal;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::kill;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

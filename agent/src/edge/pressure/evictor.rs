@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::process::freezer;
-use runtime::edge::process::kill::{force_kill, note_forced_kill};
-use runtime::{RunId, StopReason};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::process::freezer;
+use stoa_runtime::edge::process::kill::{force_kill, note_forced_kill};
+use stoa_runtime::{RunId, StopReason};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

@@ -11,13 +11,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use runtime::RunId;
-use runtime::disk_space::DiskShortage;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::journal::journal_path;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::kernel::procs::{self, ProcStat};
-use runtime::edge::process::{cgroup, kill};
+use stoa_runtime::RunId;
+use stoa_runtime::disk_space::DiskShortage;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::journal::journal_path;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::kernel::procs::{self, ProcStat};
+use stoa_runtime::edge::process::{cgroup, kill};
 use rustix::io::Errno;
 
 /// Bounds the time and the memory of a periodic measurement.
@@ -213,7 +213,7 @@ fn deleted_descriptors(pid: i32) -> impl Iterator<Item = PathBuf> {
 mod tests {
     use std::io::Write;
 
-    use runtime::{RunSpec, Started};
+    use stoa_runtime::{RunSpec, Started};
 
     use super::*;
 

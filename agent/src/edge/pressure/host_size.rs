@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use client::{Api, error_chain};
+use stoa_client::{Api, error_chain};
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::Agent;
-use manifests::resources::{CPUS, MEM, Resources};
-use runtime::detect::offered_resources;
-use runtime::edge::kernel::host;
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::resources::{CPUS, MEM, Resources};
+use stoa_runtime::detect::offered_resources;
+use stoa_runtime::edge::kernel::host;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -83,7 +83,7 @@ fn differs(before: &Resources, now: &Resources) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

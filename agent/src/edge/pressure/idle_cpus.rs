@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::{Api, error_chain};
+use stoa_client::{Api, error_chain};
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::Agent;
-use manifests::resources::CPUS;
-use runtime::edge::kernel::clock;
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::resources::CPUS;
+use stoa_runtime::edge::kernel::clock;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tracing::debug;

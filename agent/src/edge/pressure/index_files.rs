@@ -4,10 +4,10 @@
 
 use std::io;
 
-use runtime::disk_space::DiskShortage;
-use runtime::edge::files::journal::{JournalReader, output_bytes};
-use runtime::edge::files::run::RunDir;
-use runtime::pilot::IndexRunId;
+use stoa_runtime::disk_space::DiskShortage;
+use stoa_runtime::edge::files::journal::{JournalReader, output_bytes};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::pilot::IndexRunId;
 
 use super::files::{FileUsage, files_below};
 use crate::pressure::disk::{FileOwner, RunDiskUsage, RunStage};

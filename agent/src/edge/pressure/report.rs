@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::{Backoff, error_chain};
-use manifests::condition::Condition;
-use network::edge::agent_condition::write_condition;
+use stoa_client::{Backoff, error_chain};
+use stoa_manifests::condition::Condition;
+use stoa_network::edge::agent_condition::write_condition;
 use tokio::sync::watch;
 use tracing::debug;
 

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::cgroup::allocatable::UnreclaimableUsage;
-use runtime::edge::process::usage::cgroup_usage;
-use runtime::{RunId, RunRequests, StopReason};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::cgroup::allocatable::UnreclaimableUsage;
+use stoa_runtime::edge::process::usage::cgroup_usage;
+use stoa_runtime::{RunId, RunRequests, StopReason};
 
 use super::files::{DeletedFileHolders, run_files};
 use crate::pressure::{
@@ -205,7 +205,7 @@ pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir, usage: impl Fn(&RunId)
 mod tests {
     use std::fs::{self, File};
 
-    use runtime::RunSpec;
+    use stoa_runtime::RunSpec;
 
     use super::*;
 

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use manifests::kinds::{MesosCheck, MesosContainer};
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::segments::MAIN_PROCESS;
-use runtime::edge::kernel::clock;
-use runtime::{RunId, StopReason};
+use stoa_manifests::kinds::{MesosCheck, MesosContainer};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::segments::MAIN_PROCESS;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::{RunId, StopReason};
 use tokio::time::{sleep, timeout};
 
 use super::handler::{ProbeEndpoint, ProbeTarget};

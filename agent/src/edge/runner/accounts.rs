@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use runtime::edge::process::Login;
+use stoa_runtime::edge::process::Login;
 use tokio::task::spawn_blocking;
 
 type LookupResult = Result<Option<Login>, Arc<io::Error>>;

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, mem};
 
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::deleted_pods::keep_output;
-use runtime::edge::files::is_disk_full;
-use runtime::edge::kernel::clock;
-use runtime::edge::process::cgroup::Cgroups;
-use runtime::edge::process::cgroup::executor::resize_before_start;
-use runtime::edge::process::fork_server::ForkServer;
-use runtime::edge::process::{downtime, follow, kill};
-use runtime::{
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::deleted_pods::keep_output;
+use stoa_runtime::edge::files::is_disk_full;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::process::cgroup::Cgroups;
+use stoa_runtime::edge::process::cgroup::executor::resize_before_start;
+use stoa_runtime::edge::process::fork_server::ForkServer;
+use stoa_runtime::edge::process::{downtime, follow, kill};
+use stoa_runtime::{
     DowntimeCause, ExitCause, Kill, MissingAccount, RunExit, RunId, RunSpec, StartBlocker,
     StopReason,
 };
@@ -565,8 +565,8 @@ mod tests {
     use std::path::Path;
     use std::sync::{Mutex, mpsc as threads};
 
-    use runtime::Started;
-    use runtime::edge::kernel::procs;
+    use stoa_runtime::Started;
+    use stoa_runtime::edge::kernel::procs;
     use tokio::process::{Child, Command};
 
     use super::*;
@@ -583,7 +583,7 @@ mod tests {
             account: "ann".to_owned(),
         });
         let exit = RunExit::without_start(start_failure("prepare the run", &error), 0);
-        let status = exit.terminal_status(None, runtime::exit::ToleratedInterruptions::default());
+        let status = exit.terminal_status(None, stoa_runtime::exit::ToleratedInterruptions::default());
         assert_eq!(status.reason, Some("AccountMissing"));
         assert!(status.message.unwrap().contains("h2 has no account \"ann"));
     }

@@ -5,13 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Backoff, SharedServerList, error_chain, random_u64};
+use stoa_client::{Backoff, SharedServerList, error_chain, random_u64};
 use http::{Request, header};
-use log_throttle::LogThrottle;
-use manifests::token::{JoinRole, JoinToken};
-use manifests::wire::{JoinRequest, JoinResponse};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::clock;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::token::{JoinRole, JoinToken};
+use stoa_manifests::wire::{JoinRequest, JoinResponse};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tower::BoxError;
@@ -221,7 +221,7 @@ impl Enrolment {
     async fn join_once(&self, token: &str) -> Result<(), AgentRunError> {
         let request = self.join_request()?;
         let server = self.servers.current();
-        match client::join(&server.url, token, &request, JOIN_TIMEOUT).await {
+        match stoa_client::join(&server.url, token, &request, JOIN_TIMEOUT).await {
             Ok(issued) => {
                 self.servers.record_success(&server);
                 self.servers.set_discovered(&issued.servers);
@@ -278,7 +278,7 @@ fn is_renewal_due(identity: &AgentIdentity, ca_version: &str) -> bool {
 }
 
 fn describe_end(identity: &AgentIdentity) -> String {
-    client::clock::describe_end(identity.validity.not_after_s, clock::now_us() / 1_000_000)
+    stoa_client::clock::describe_end(identity.validity.not_after_s, clock::now_us() / 1_000_000)
 }
 
 /// Returns true if a server accepts a request made with the current certificate.

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use client::JoinError;
+use stoa_client::JoinError;
 
 use crate::edge::migrations::AgentMigrationError;
 

@@ -1,8 +1,8 @@
 //! The agent's main loop: feeds events to the task manager, executes its effects, and sends status
 //! reports in batches.
 
-use runtime::ShutdownSchedule;
-use runtime::edge::kernel::clock;
+use stoa_runtime::ShutdownSchedule;
+use stoa_runtime::edge::kernel::clock;
 use tokio::sync::mpsc;
 
 use super::effects::EffectRunner;

@@ -5,16 +5,16 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use client::SharedServerList;
-use manifests::resources::{DISK, GPUS, Resources};
-use network::NetworkOptions;
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::{clock, host};
-use runtime::edge::process::cgroup;
-use runtime::edge::process::cgroup::Cgroups;
-use runtime::edge::process::cgroup::allocatable::AllocatableLimits;
-use runtime::{CgroupVersion, detect};
+use stoa_client::SharedServerList;
+use stoa_manifests::resources::{DISK, GPUS, Resources};
+use stoa_network::NetworkOptions;
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::{clock, host};
+use stoa_runtime::edge::process::cgroup;
+use stoa_runtime::edge::process::cgroup::Cgroups;
+use stoa_runtime::edge::process::cgroup::allocatable::AllocatableLimits;
+use stoa_runtime::{CgroupVersion, detect};
 
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
@@ -202,7 +202,7 @@ impl Service {
             is_in_group: Arc::default(),
             ingress_listeners: self.ingress_listeners.clone(),
             kubelet_port: self.kubelet_port.clone(),
-            has_network_probes: network::edge::peer_probe::is_supported(&self.options.networks),
+            has_network_probes: stoa_network::edge::peer_probe::is_supported(&self.options.networks),
         }
     }
 
@@ -265,7 +265,7 @@ pub(super) fn detects_disk(options: &Options) -> bool {
 /// Binds the addresses of the Ingress, unless the standby of the previous agent process has them.
 pub(super) async fn bind_ingress(options: &Options) -> Result<StartingSockets, AgentStartError> {
     if let Some(path) = &options.ingress.access_log
-        && let Err(error) = services::open_access_log(path)
+        && let Err(error) = stoa_services::open_access_log(path)
     {
         return Err(AgentStartError::Option(format!(
             "cannot open the access log {}: {error}",

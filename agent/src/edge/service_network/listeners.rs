@@ -7,10 +7,10 @@ use std::time::Duration;
 use std::{fs, io, net};
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use runtime::edge::files::data_dir::remove_tree;
-use runtime::edge::files::write_atomic;
-use runtime::edge::kernel::rootless::in_bridge_namespace;
-use services::{
+use stoa_runtime::edge::files::data_dir::remove_tree;
+use stoa_runtime::edge::files::write_atomic;
+use stoa_runtime::edge::kernel::rootless::in_bridge_namespace;
+use stoa_services::{
     DnsConfig, DnsOptions, IngressConfig, IngressOptions, ServiceEventRecorder, ServicesHandle,
     SourceRange,
 };
@@ -54,7 +54,7 @@ impl ListenerSettings {
         parts: &mut JoinSet<()>,
     ) -> io::Result<()> {
         let copy = |listener: &net::TcpListener| TcpListener::from_std(listener.try_clone()?);
-        parts.spawn(services::watch_services(
+        parts.spawn(stoa_services::watch_services(
             routes.clone(),
             client.clone(),
             Some(self.dir.join("services.json")),
@@ -70,7 +70,7 @@ impl ListenerSettings {
                 config: self.ingress.clone(),
                 state_file: Some(self.dir.join(INGRESS_DIR).join("state.json")),
             };
-            parts.spawn(services::run_ingress(
+            parts.spawn(stoa_services::run_ingress(
                 routes.clone(),
                 client.clone(),
                 options,
@@ -92,7 +92,7 @@ impl ListenerSettings {
                 }),
                 events: ServiceEventRecorder::spawn(routes.clone(), client.clone()),
             };
-            parts.spawn(services::serve_dns(routes.clone(), options));
+            parts.spawn(stoa_services::serve_dns(routes.clone(), options));
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ fn host_resolvers() -> impl Fn() -> Vec<SocketAddr> {
     let read = || {
         (
             Instant::now(),
-            services::resolver_addresses(
+            stoa_services::resolver_addresses(
                 &fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
             ),
         )

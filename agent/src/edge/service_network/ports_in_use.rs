@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Api;
+use stoa_client::Api;
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::Agent;
-use network::edge::service_table::ServiceTable;
+use stoa_manifests::kinds::Agent;
+use stoa_network::edge::service_table::ServiceTable;
 use serde_json::json;
-use services::ServicePortId;
+use stoa_services::ServicePortId;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 

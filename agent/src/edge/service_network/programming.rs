@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Api;
-use client::{Backoff, SharedServerList, error_chain};
+use stoa_client::Api;
+use stoa_client::{Backoff, SharedServerList, error_chain};
 use futures::FutureExt;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
-use network::edge::NetworkManager;
-use network::edge::service_table::{ServiceTable, can_program_nftables};
-use network::service_rules::ServiceHost;
-use network::subnet::Subnet;
-use runtime::edge::files::write_marker;
-use runtime::edge::kernel::{clock, rootless};
-use services::{RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
+use stoa_network::edge::NetworkManager;
+use stoa_network::edge::service_table::{ServiceTable, can_program_nftables};
+use stoa_network::service_rules::ServiceHost;
+use stoa_network::subnet::Subnet;
+use stoa_runtime::edge::files::write_marker;
+use stoa_runtime::edge::kernel::{clock, rootless};
+use stoa_services::{RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -83,9 +83,9 @@ impl ServiceNetwork {
             let routes = routes.clone();
             let client = client.clone();
             let listeners = tokio::spawn(if is_proxy {
-                services::run_proxy(routes, client, options)
+                stoa_services::run_proxy(routes, client, options)
             } else {
-                services::run_health_checks(routes, client, options).boxed()
+                stoa_services::run_health_checks(routes, client, options).boxed()
             });
             (is_proxy, AbortOnDropHandle::new(listeners))
         };

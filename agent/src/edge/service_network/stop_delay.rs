@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use network::local_endpoints::LocalEndpointState;
-use runtime::edge::kernel::clock;
-use runtime::{Kill, RunId, RunSpec, StopReason};
+use stoa_network::local_endpoints::LocalEndpointState;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::{Kill, RunId, RunSpec, StopReason};
 use tokio::time::{sleep, timeout};
 use tracing::info;
 

@@ -7,14 +7,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use services::{DnsConfig, IngressConfig};
+use stoa_services::{DnsConfig, IngressConfig};
 
 /// From the agent: start to serve. From the standby: it does.
 pub(crate) const SERVE: u8 = b'S';

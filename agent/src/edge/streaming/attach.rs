@@ -7,15 +7,15 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 
-use client::channel::{ChannelFrame, ExecResult, STDERR, STDOUT};
-use client::edge::socket::WebSocketReader;
+use stoa_client::channel::{ChannelFrame, ExecResult, STDERR, STDOUT};
+use stoa_client::edge::socket::WebSocketReader;
 use futures::future::join_all;
 use futures::{Stream, StreamExt};
-use manifests::lifecycle::TaskState;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::process::follow;
-use runtime::exit::ToleratedInterruptions;
-use runtime::{RunExit, StopReason};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::process::follow;
+use stoa_runtime::exit::ToleratedInterruptions;
+use stoa_runtime::{RunExit, StopReason};
 use tokio::net::unix::pipe;
 use tokio::task::spawn_blocking;
 
@@ -167,7 +167,7 @@ async fn copy_output(
 
 #[cfg(test)]
 mod tests {
-    use runtime::ExitCause;
+    use stoa_runtime::ExitCause;
 
     use super::*;
 

@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::channel::{ChannelFrame, ExecResult};
-use client::edge::socket::WebSocketReader;
+use stoa_client::channel::{ChannelFrame, ExecResult};
+use stoa_client::edge::socket::WebSocketReader;
 use futures::future::join_all;
-use runtime::edge::kernel::{dial, procs};
+use stoa_runtime::edge::kernel::{dial, procs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};

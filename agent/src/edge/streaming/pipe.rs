@@ -1,4 +1,4 @@
-//! Relays the messages between an attached `stoa run` and its run's supervisor (`client::pipe`).
+//! Relays the messages between an attached `stoa run` and its run's supervisor (`stoa_client::pipe`).
 //!
 //! The agent keeps no state of the pipe. Whenever it cannot go on, it closes the connection, and the
 //! client opens another.
@@ -8,11 +8,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use client::edge::socket::WebSocketReader;
-use client::pipe::{MESSAGE_BYTES_MAX, PipeMessage, take_frame};
-use runtime::edge::files::output::attached;
-use runtime::edge::files::run::RunDir;
-use runtime::edge::kernel::inotify::FileWatcher;
+use stoa_client::edge::socket::WebSocketReader;
+use stoa_client::pipe::{MESSAGE_BYTES_MAX, PipeMessage, take_frame};
+use stoa_runtime::edge::files::output::attached;
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::kernel::inotify::FileWatcher;
 use tokio::net::UnixDatagram;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};

@@ -8,9 +8,9 @@ use std::{fs, io};
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use runtime::RunId;
-use runtime::edge::kernel::procs;
-use runtime::edge::process::cgroup;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::kernel::procs;
+use stoa_runtime::edge::process::cgroup;
 use tokio::task::spawn_blocking;
 
 use super::query::StreamRequest;

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
-use runtime::edge::kernel;
+use stoa_runtime::edge::kernel;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fchown, fstat, major, minor, open};
 use rustix::process::Uid;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};

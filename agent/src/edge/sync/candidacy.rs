@@ -1,8 +1,8 @@
 //! Finds out, before each registration, whether another host has the agent's identity.
 
-use manifests::kinds::{Agent, AgentPhase, AgentStatus};
-use manifests::wire::{Heartbeat, HeartbeatAck};
-use runtime::edge::kernel::clock;
+use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus};
+use stoa_manifests::wire::{Heartbeat, HeartbeatAck};
+use stoa_runtime::edge::kernel::clock;
 use tracing::info;
 
 use super::heartbeat::{self, HEARTBEAT_TIMEOUT_MAX};

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{
+use stoa_client::{
     Api, Backoff, FailureStatus, RequestRouting, SharedServerList, error_chain, random_u64,
 };
 use http::Request;
-use log_throttle::LogThrottle;
-use manifests::kinds::Agent;
-use manifests::wire::{Heartbeat, HeartbeatAck};
-use runtime::edge::kernel::clock;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::wire::{Heartbeat, HeartbeatAck};
+use stoa_runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};

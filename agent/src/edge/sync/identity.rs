@@ -4,10 +4,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use client::clock::Validity;
-use manifests::wire::JoinResponse;
+use stoa_client::clock::Validity;
+use stoa_manifests::wire::JoinResponse;
 use rcgen::{CertificateParams, KeyPair};
-use runtime::edge::files::write_atomic;
+use stoa_runtime::edge::files::write_atomic;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};

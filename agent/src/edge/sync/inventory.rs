@@ -10,14 +10,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::{Backoff, error_chain};
+use stoa_client::{Backoff, error_chain};
 use http::Request;
-use log_throttle::LogThrottle;
-use manifests::restore::KnownVolume;
-use manifests::wire::{AgentInventory, DeletedTask, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::restore::KnownVolume;
+use stoa_manifests::wire::{AgentInventory, DeletedTask, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::write_atomic;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
@@ -297,7 +297,7 @@ fn empty_batch(cluster: &str) -> AgentInventory {
 mod tests {
     use std::collections::BTreeMap;
 
-    use manifests::resources::Resources;
+    use stoa_manifests::resources::Resources;
 
     use super::*;
     use crate::edge::sync::instance::AgentInstance;

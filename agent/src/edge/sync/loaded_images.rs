@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::ApiRequestError;
-use client::edge::exchange;
+use stoa_client::ApiRequestError;
+use stoa_client::edge::exchange;
 use http::Request;
-use image::edge::ImageManager;
-use image::loaded::ArchiveListing;
-use manifests::codec;
-use manifests::wire::{ArchivedImage, ArchivedImageList};
+use stoa_image::edge::ImageManager;
+use stoa_image::loaded::ArchiveListing;
+use stoa_manifests::codec;
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tracing::debug;
@@ -168,7 +168,7 @@ impl ArchiveClient {
         let path = format!("{}{query}", ArchivedImage::PATH);
         match self.get(&path).await {
             Ok(body) => codec::from_slice(&body).map_err(io::Error::other),
-            Err(error) => Err(io::Error::other(client::error_chain(&error))),
+            Err(error) => Err(io::Error::other(stoa_client::error_chain(&error))),
         }
     }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use client::Api;
+use stoa_client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
-use manifests::kinds::agent::{NETWORK_PROBES, ignored_label_warning};
-use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
-use manifests::resources::{ResourceList, Resources};
-use runtime::edge::kernel::host;
+use stoa_manifests::kinds::agent::{NETWORK_PROBES, ignored_label_warning};
+use stoa_manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
+use stoa_manifests::resources::{ResourceList, Resources};
+use stoa_runtime::edge::kernel::host;
 use serde_json::{Map, Value, json};
 use tracing::warn;
 

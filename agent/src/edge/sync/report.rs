@@ -1,10 +1,10 @@
 //! Reports task statuses to the servers, one transaction per batch.
 
-use client::transaction::{PATH, UnresolvedTransaction, WrittenObject, WrittenObjects};
-use client::{Backoff, TransactionOutcome, error_chain, submit_as};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::API_VERSION;
-use runtime::RunId;
+use stoa_client::transaction::{PATH, UnresolvedTransaction, WrittenObject, WrittenObjects};
+use stoa_client::{Backoff, TransactionOutcome, error_chain, submit_as};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::API_VERSION;
+use stoa_runtime::RunId;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::{debug, info};

@@ -1,7 +1,7 @@
 //! Keeps the servers' copy of their Revocations in memory, and returns it to a restored cluster
 //! (docs/decisions/105-restored-credentials.md).
 
-use manifests::wire::{Heartbeat, RevocationsCopy};
+use stoa_manifests::wire::{Heartbeat, RevocationsCopy};
 
 #[derive(Debug, Default)]
 pub(super) struct KeptRevocations {

@@ -4,7 +4,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use manifests::wire::RoutingProgress;
+use stoa_manifests::wire::RoutingProgress;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

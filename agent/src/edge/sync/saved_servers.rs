@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use client::SharedServerList;
-use manifests::codec;
-use runtime::edge::files::write_marker;
+use stoa_client::SharedServerList;
+use stoa_manifests::codec;
+use stoa_runtime::edge::files::write_marker;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use client::{Backoff, error_chain};
+use stoa_client::{Backoff, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::condition::Condition;
-use manifests::kinds::{Agent, AgentPhase};
-use network::edge::agent_condition::write_condition;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::{Agent, AgentPhase};
+use stoa_network::edge::agent_condition::write_condition;
 use tokio::time::timeout;
 use tracing::{debug, info};
 

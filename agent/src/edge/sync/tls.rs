@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use client::pin;
+use stoa_client::pin;
 use rustls::crypto::ring;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, Error, ServerConfig};

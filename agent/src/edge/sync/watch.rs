@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
-use manifests::kinds::Task;
-use network::edge::NetworkManager;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
+use stoa_manifests::kinds::Task;
+use stoa_network::edge::NetworkManager;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 

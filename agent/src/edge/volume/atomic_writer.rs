@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use runtime::edge::files::tree;
-use runtime::edge::kernel::clock;
-use runtime::edge::kernel::id_map::file_owner;
+use stoa_runtime::edge::files::tree;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::kernel::id_map::file_owner;
 use rustix::fs::{
     AtFlags, Dir, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, open, openat, readlinkat,
     renameat, symlinkat, unlinkat,

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use manifests::kinds::Volume;
-use manifests::wire::{ClaimUsage, CsiRequest};
-use runtime::container_spec::RunContainers;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::{RunId, RunSpec};
+use stoa_manifests::kinds::Volume;
+use stoa_manifests::wire::{ClaimUsage, CsiRequest};
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::{RunId, RunSpec};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::debug;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use client::error_chain;
+use stoa_client::error_chain;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
-use runtime::container_spec::RunContainers;
-use runtime::edge::kernel::clock;
+use stoa_manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::edge::kernel::clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use runtime::container_spec::{RunContainer, RunContainers, UnpackedImage};
-use runtime::{RunId, RunSpec};
+use stoa_runtime::container_spec::{RunContainer, RunContainers, UnpackedImage};
+use stoa_runtime::{RunId, RunSpec};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 

@@ -20,16 +20,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use client::Backoff;
-use csi::message::StringMap;
+use stoa_client::Backoff;
+use stoa_csi::message::StringMap;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::SecretReference;
-use manifests::csi::CsiSecret;
-use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse};
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::keyed_mutex::KeyedMutex;
+use stoa_manifests::csi::CsiSecret;
+use stoa_manifests::wire::{CsiInstruction, CsiRequest, CsiResponse};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
 

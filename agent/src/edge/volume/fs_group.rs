@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use runtime::edge::kernel::id_map::file_owner;
+use stoa_runtime::edge::kernel::id_map::file_owner;
 use rustix::fs::{Mode, OFlags, open};
 
 /// Deeper directories keep their group, because each level holds two file descriptors.

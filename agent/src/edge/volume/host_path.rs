@@ -6,7 +6,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolumeSpec};
-use manifests::storage::is_block_volume;
+use stoa_manifests::storage::is_block_volume;
 
 use super::fs_group;
 

@@ -9,8 +9,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use image::edge::volume_archive::USER_XATTR;
-use runtime::edge::kernel::host::NAMESPACE_USER_IDS;
+use stoa_image::edge::volume_archive::USER_XATTR;
+use stoa_runtime::edge::kernel::host::NAMESPACE_USER_IDS;
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Uid, XattrFlags, chownat, fstat, getxattr, open, setxattr,
 };

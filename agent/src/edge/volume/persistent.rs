@@ -30,14 +30,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use manifests::kinds::VolumeObject;
-use manifests::restore::KnownVolume;
-use manifests::storage::VOLUME_NAMESPACE;
-use runtime::container_spec::RunContainers;
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::id_map::file_owner;
-use runtime::{RunId, RunSpec};
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::restore::KnownVolume;
+use stoa_manifests::storage::VOLUME_NAMESPACE;
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::id_map::file_owner;
+use stoa_runtime::{RunId, RunSpec};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -59,7 +59,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const SILENT_WAIT: Duration = Duration::from_secs(2);
 
 /// The Volumes of this agent, by namespace and name.
-type VolumeCache = client::Reflector<Arc<VolumeObject>>;
+type VolumeCache = stoa_client::Reflector<Arc<VolumeObject>>;
 
 /// The persistent volumes of this agent.
 #[derive(Debug)]

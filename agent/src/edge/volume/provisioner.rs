@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
-use manifests::kinds::Volume;
-use runtime::RunId;
-use runtime::container_spec::{RunContainers, SHM_VOLUME};
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::overlay;
+use stoa_manifests::kinds::Volume;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::{RunContainers, SHM_VOLUME};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::overlay;
 use tracing::info;
 
 use super::empty_dir::{EmptyDirOwner, EmptyDirProvisioner};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use client::Backoff;
-use image::login::PullSecret;
-use manifests::wire::TaskConfigResult;
-use runtime::RunId;
-use runtime::container_spec::RunContainers;
+use stoa_client::Backoff;
+use stoa_image::login::PullSecret;
+use stoa_manifests::wire::TaskConfigResult;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::RunContainers;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 

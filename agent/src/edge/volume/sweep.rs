@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runtime::{RunId, RunSpec};
+use stoa_runtime::{RunId, RunSpec};
 use tracing::warn;
 
 use super::{TrackedVolumes, VolumeManager, task_ref};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use rustix::mount::{MountPropagationFlags, mount_change};
 
 use super::csi::forget_publications;

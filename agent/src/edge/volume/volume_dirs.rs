@@ -7,8 +7,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use runtime::RunId;
-use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, MountFlags, UnmountFlags, fsopen, mount, unmount};
 use tracing::warn;

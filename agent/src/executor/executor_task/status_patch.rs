@@ -1,7 +1,7 @@
 //! The next status patch of an `ExecutorTask`: a pending update, or a transition inferred from the
 //! state of its executor.
 
-use manifests::lifecycle::{KILL_REQUESTED, TaskEvent};
+use stoa_manifests::lifecycle::{KILL_REQUESTED, TaskEvent};
 use serde_json::Value;
 
 use super::{ExecutorLiveness, ExecutorTask, LaunchLoss, WriteDue, is_terminal_status};

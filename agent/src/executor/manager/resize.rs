@@ -1,6 +1,6 @@
 //! Keeps the cgroup limits of each executor in step with its tasks.
 
-use runtime::{CgroupLimits, RunId};
+use stoa_runtime::{CgroupLimits, RunId};
 
 use super::{Event, ExecutorManager};
 use crate::executor::context::Effect;

@@ -1,6 +1,6 @@
 //! Scenarios in which an executor's limits follow its tasks, or it fails to start.
 
-use runtime::CgroupLimits;
+use stoa_runtime::CgroupLimits;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use runtime::RunId;
+use stoa_runtime::RunId;
 
 use super::{LocalAgentInfo, MesosTaskVersion, views_by_framework};
 

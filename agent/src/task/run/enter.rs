@@ -1,7 +1,7 @@
 //! State entry helpers: each returns a state and the actions that entering it requires.
 
-use runtime::stop::KillStage;
-use runtime::{ExitCause, Kill, StopReason};
+use stoa_runtime::stop::KillStage;
+use stoa_runtime::{ExitCause, Kill, StopReason};
 
 use super::{RunAction, RunState, Started};
 

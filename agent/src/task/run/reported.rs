@@ -1,7 +1,7 @@
 //! The transitions into and out of `Reported`. A run leaves that state if the servers lose its
 //! terminal status in a restore from a snapshot.
 
-use runtime::ExitCause;
+use stoa_runtime::ExitCause;
 
 use super::{RunAction, RunState};
 

@@ -4,8 +4,8 @@
 //! often be stale. A report of progress needs none: it sets only `status.pilot`, and a pilot has one
 //! attempt. A report of the state keeps it, because it replaces the conditions of other writers too.
 
-use manifests::lifecycle::TaskState;
-use runtime::RunId;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_runtime::RunId;
 use serde_json::{Value, json};
 
 use super::{ReportContent, ReportDue, RunEntry, StatusReport};

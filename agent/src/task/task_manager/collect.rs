@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
-use manifests::wire::{DeletedTask, KeptRunsRequest};
-use runtime::RunId;
+use stoa_manifests::wire::{DeletedTask, KeptRunsRequest};
+use stoa_runtime::RunId;
 
 use super::{Effect, TaskManager};
 use crate::pressure::disk::{FileOwner, RunStage};

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::Task;
-use runtime::exit::ToleratedInterruptions;
-use runtime::stop::KillStage;
-use runtime::{ExitCause, RunId, StopReason};
+use stoa_manifests::kinds::Task;
+use stoa_runtime::exit::ToleratedInterruptions;
+use stoa_runtime::stop::KillStage;
+use stoa_runtime::{ExitCause, RunId, StopReason};
 
 use super::{Effect, TaskManager};
 use crate::task::observed::ObservedTask;

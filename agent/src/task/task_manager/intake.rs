@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::RestartPolicy;
-use manifests::lifecycle::TaskState;
-use runtime::{ExitCause, RunId, RunSpec, StopReason};
+use stoa_manifests::kinds::RestartPolicy;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_runtime::{ExitCause, RunId, RunSpec, StopReason};
 
 use super::{ABANDON_GRACE_MS, Effect, TaskManager, TaskManagerSettings};
 use crate::task::observed::ObservedTask;

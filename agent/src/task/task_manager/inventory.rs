@@ -2,11 +2,11 @@
 //! older than the agent's.
 
 use k8s_openapi::api::core::v1::Container;
-use manifests::duration::Span;
-use manifests::restore::{KnownPod, with_reported_fields};
-use manifests::wire::KnownRun;
-use runtime::container_spec::ContainerRole;
-use runtime::{RunId, StopReason};
+use stoa_manifests::duration::Span;
+use stoa_manifests::restore::{KnownPod, with_reported_fields};
+use stoa_manifests::wire::KnownRun;
+use stoa_runtime::container_spec::ContainerRole;
+use stoa_runtime::{RunId, StopReason};
 
 use super::TaskManager;
 use crate::task::run::RunState;

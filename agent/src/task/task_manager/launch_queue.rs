@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use runtime::RunId;
+use stoa_runtime::RunId;
 
 use super::{Effect, TaskManager};
 use crate::task::run::{LAUNCH_TIMEOUT_MS, RunEvent, RunState};

@@ -1,7 +1,7 @@
 //! Passes the changes of `spec.pilot` on to a pilot's worker.
 
-use manifests::kinds::PilotSpec;
-use runtime::StopReason;
+use stoa_manifests::kinds::PilotSpec;
+use stoa_runtime::StopReason;
 
 use super::{Effect, TaskManager};
 use crate::task::observed::ObservedTask;

@@ -1,7 +1,7 @@
 //! What the task manager does for runs with containers: it starts their workers, passes a Pod's
 //! spec changes on, and starts an interrupted Pod again.
 
-use runtime::{Kill, RunId, RunSpec, StartBlocker, StopReason};
+use stoa_runtime::{Kill, RunId, RunSpec, StartBlocker, StopReason};
 
 use super::{Effect, TaskManager};
 use crate::task::observed::ObservedTask;

@@ -1,6 +1,6 @@
 //! Batches status reports to the servers and handles their responses.
 
-use runtime::RunId;
+use stoa_runtime::RunId;
 
 use super::{Effect, TaskManager};
 use crate::task::run::RunEvent;

@@ -1,6 +1,6 @@
 //! Stops all runs, because the agent or its host shuts down.
 
-use runtime::{RunId, ShutdownSchedule, StopReason};
+use stoa_runtime::{RunId, ShutdownSchedule, StopReason};
 
 use super::{Effect, TaskManager, pods};
 use crate::task::run::{RunEvent, RunState};

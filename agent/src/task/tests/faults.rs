@@ -208,7 +208,7 @@ fn with_bounded_grace(version: u64, state: &str, more: &Value) -> Event {
     let mut task = observed_task(0, version, state, more).task;
     task.spec.kill_policy = serde_json::from_value(json!({"gracePeriod": "1h"})).unwrap();
     let status = task.status.as_mut().unwrap();
-    let mut process = manifests::lifecycle::process_at_bind(&task.spec, status);
+    let mut process = stoa_manifests::lifecycle::process_at_bind(&task.spec, status);
     process.max_grace_period = "10s".parse().ok();
     status.process = Some(process);
     Event::Observed(Box::new(ObservedTask::new(*task).unwrap()))

@@ -1,7 +1,7 @@
 //! Scenarios of a pilot: its ranges reach the supervisor, and its journal reaches the servers.
 
-use manifests::kinds::PilotStatus;
-use runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
+use stoa_manifests::kinds::PilotStatus;
+use stoa_runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
 use serde_json::Value;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use manifests::names;
+use stoa_manifests::names;
 
 use super::{FunctionResult, string_value};
 use crate::eval::{CostMeter, Error};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use manifests::{names, url};
+use stoa_manifests::{names, url};
 
 use super::FunctionResult;
 use crate::kinds::ExtensionValue;
@@ -65,7 +65,7 @@ pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<
 }
 
 fn format_error(format: &str, text: &str) -> Option<String> {
-    use manifests::schema::has_format;
+    use stoa_manifests::schema::has_format;
     let other =
         |format: &str, message: &str| (!has_format(format, text)).then(|| message.to_owned());
     match format {

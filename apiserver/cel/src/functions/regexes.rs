@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use manifests::pattern;
+use stoa_manifests::pattern;
 use regex::Regex;
 
 use super::{FunctionResult, string_value};

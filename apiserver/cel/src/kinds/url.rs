@@ -1,6 +1,6 @@
 //! The URL type, such as `url("https://a:1/b?c=d")`. Accepts absolute URIs and absolute paths.
 
-use manifests::url;
+use stoa_manifests::url;
 
 /// A URL and its parsed components.
 #[derive(Clone, Debug, PartialEq, Eq)]

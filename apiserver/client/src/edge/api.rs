@@ -2,7 +2,7 @@
 //!
 //! The methods are those of `kube::Api`. That type compiles the request and the kind's decoder
 //! again in each crate that uses it. This one shares the request, and decodes with
-//! `manifests::codec`.
+//! `stoa_manifests::codec`.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use kube::api::{DeleteParams, GetParams, ListParams, ObjectList, Patch, PatchParams, PostParams};
 use kube::core::{PartialObjectMeta, TypeMeta};
 use kube::{Client, Error, Resource, Result};
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

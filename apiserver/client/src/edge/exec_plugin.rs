@@ -87,9 +87,9 @@ impl ExecPlugin {
             return Err(format!("the exec plugin {name} failed: {}", output.status).into());
         }
         // A decoder's error could quote the credentials.
-        let value = manifests::decode::parse_value(&output.stdout).ok();
+        let value = stoa_manifests::decode::parse_value(&output.stdout).ok();
         let ExecCredential { status } = value
-            .and_then(|it| manifests::codec::from_value(&it).ok())
+            .and_then(|it| stoa_manifests::codec::from_value(&it).ok())
             .ok_or_else(|| format!("the exec plugin {name} prints no valid ExecCredential"))?;
         Ok(Self { config, status })
     }

@@ -13,7 +13,7 @@ use kube::api::{ListParams, WatchParams};
 use kube::client::Body;
 use kube::core::PartialObjectMeta;
 use kube::{Client, Resource};
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::de::DeserializeOwned;
 
 use super::exchange;

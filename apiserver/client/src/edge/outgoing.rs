@@ -253,7 +253,7 @@ impl FailedResponse {
 
 /// Of markup, only the message of an object store is kept: the rest repeats the signed request.
 fn failure_text(body: &[u8]) -> String {
-    let document = manifests::codec::from_slice::<FailureDocument>(body).ok();
+    let document = stoa_manifests::codec::from_slice::<FailureDocument>(body).ok();
     let message = document.and_then(|it| {
         it.message
             .or_else(|| it.errors.into_iter().find_map(|it| it.message))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{Request, header};
 use kube::client::Body;
-use manifests::bundle::Transaction;
+use stoa_manifests::bundle::Transaction;
 use serde::Serialize;
 use tokio::time::Instant;
 

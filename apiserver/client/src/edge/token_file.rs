@@ -68,7 +68,7 @@ fn read(path: &str) -> Result<HeaderValue, BoxError> {
     const MALFORMED: &str = "it must contain one token on one line";
 
     let bytes = std::fs::read(path)?;
-    let text = manifests::decode::to_utf8(&bytes);
+    let text = stoa_manifests::decode::to_utf8(&bytes);
     let token = text.trim_ascii();
     if token.is_empty() {
         return Err(MALFORMED.into());

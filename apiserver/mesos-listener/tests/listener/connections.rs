@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use mesos_listener::{Options, RecordStreamLimits, owner};
+use stoa_mesos_listener::{Options, RecordStreamLimits, owner};
 use rustls::crypto::ring;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use tokio::io::AsyncWriteExt;

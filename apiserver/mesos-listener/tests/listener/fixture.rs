@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
-use mesos_listener::{
+use stoa_mesos_listener::{
     MesosBody, MesosRequest, MesosResponse, Options, RecordSender, RecordStreamLimits, Service,
     record_stream, serve, text,
 };

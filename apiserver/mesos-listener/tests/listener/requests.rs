@@ -1,6 +1,6 @@
 //! The request forms that clients send, and plain responses.
 
-use mesos_listener::{Options, RecordStreamLimits};
+use stoa_mesos_listener::{Options, RecordStreamLimits};
 use tokio::io::AsyncWriteExt;
 
 use crate::fixture::{open, read_to_end, read_until, with_timeout};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesos_listener::{Options, RecordStreamClosed, RecordStreamLimits};
+use stoa_mesos_listener::{Options, RecordStreamClosed, RecordStreamLimits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fixture::{open, read_to_end, read_until, with_timeout};

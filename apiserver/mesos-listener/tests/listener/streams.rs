@@ -1,7 +1,7 @@
 //! Streams: chunk boundaries and how streams end.
 
 use bytes::Bytes;
-use mesos_listener::{Options, RecordStreamClosed, RecordStreamLimits};
+use stoa_mesos_listener::{Options, RecordStreamClosed, RecordStreamLimits};
 use tokio::io::AsyncReadExt;
 
 use crate::fixture::{open, read_to_end, read_until, with_timeout};

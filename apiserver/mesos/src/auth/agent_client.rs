@@ -1,6 +1,6 @@
 //! The permissions of a client of an agent's Mesos API.
 
-use manifests::wire::{MesosGrant, MesosTaskPermission};
+use stoa_manifests::wire::{MesosGrant, MesosTaskPermission};
 
 use super::{AuthRejection, CallerIdentity, LOCAL_USER, MesosAuthenticator};
 use crate::context::AuthorizeFn;
@@ -60,7 +60,7 @@ impl CallerIdentity {
 mod tests {
     use std::sync::Arc;
 
-    use manifests::wire::MesosTaskPermission::{Attach, Exec, Files, List};
+    use stoa_manifests::wire::MesosTaskPermission::{Attach, Exec, Files, List};
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::hint::black_box;
 
-use client::{ListWatchUpdate, Reflector};
+use stoa_client::{ListWatchUpdate, Reflector};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 

@@ -1,8 +1,8 @@
 //! A cache of user Revocations, which invalidate passwords as well as tokens.
 
-use client::{ListWatchUpdate, Reflector};
+use stoa_client::{ListWatchUpdate, Reflector};
 use jiff::Timestamp;
-use manifests::kinds::Revocation;
+use stoa_manifests::kinds::Revocation;
 
 /// All Revocations that name a user: the user, and a time in Unix seconds. The user's credentials
 /// issued up to that time are revoked.

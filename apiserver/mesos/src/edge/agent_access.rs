@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use client::Api;
+use stoa_client::Api;
 use kube::Client;
 use kube::api::{GetParams, ListParams};
-use manifests::kinds::{Agent, Reservation, VolumeObject};
-use manifests::wire::{MesosAccessRequest, MesosAccessResponse};
+use stoa_manifests::kinds::{Agent, Reservation, VolumeObject};
+use stoa_manifests::wire::{MesosAccessRequest, MesosAccessResponse};
 use serde_json::Value;
 
 use super::lease;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use client::{Backoff, ObjectWatcher, Reflector};
+use stoa_client::{Backoff, ObjectWatcher, Reflector};
 use kube::Client;
-use manifests::kinds::Agent;
+use stoa_manifests::kinds::Agent;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
-use mesos_listener::{MesosRequest, MesosResponse, text};
+use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
 
 /// Where this server serves the web console.
 #[derive(Clone, Debug)]

@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use client::Api;
+use stoa_client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::{ListParams, Patch, PatchParams};
-use manifests::kinds::Framework;
+use stoa_manifests::kinds::Framework;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 

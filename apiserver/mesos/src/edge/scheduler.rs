@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use client::Api;
+use stoa_client::Api;
 use http::{HeaderValue, Method, StatusCode};
-use manifests::kinds::{Connection, Framework};
-use manifests::value_budget::{BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX};
-use mesos::message::SchedulerCall;
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
-use mesos_listener::{MesosRequest, MesosResponse, text};
+use stoa_manifests::kinds::{Connection, Framework};
+use stoa_manifests::value_budget::{BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX};
+use stoa_mesos_types::message::SchedulerCall;
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
@@ -204,7 +204,7 @@ async fn handle_call(
     call: SchedulerCall,
 ) -> MesosResponse {
     let id = call.framework_id.as_deref().unwrap_or_default();
-    let name = mesos::names::framework_name(id);
+    let name = stoa_mesos_types::names::framework_name(id);
     if let Err(reason) = subscribe::authorize(caller, &name) {
         return text(StatusCode::FORBIDDEN, reason);
     }

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Api;
+use stoa_client::Api;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Client;
 use kube::core::PartialObjectMeta;
-use mesos_listener::{MesosRequest, MesosResponse, Service};
+use stoa_mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -114,11 +114,11 @@ pub fn serve(
             authenticator: MesosAuthenticator::new(&context),
             state: Arc::new(SchedulerApiState::new(context, stop.clone())),
         });
-        let limits = mesos_listener::Options {
+        let limits = stoa_mesos_listener::Options {
             tls: options.tls,
-            ..mesos_listener::Options::default()
+            ..stoa_mesos_listener::Options::default()
         };
-        mesos_listener::serve(listener, limits, router, stop).await;
+        stoa_mesos_listener::serve(listener, limits, router, stop).await;
         renewal.abort();
         Ok(())
     })

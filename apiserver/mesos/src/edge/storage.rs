@@ -4,17 +4,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::Api;
-use client::transaction::{self, UnresolvedTransaction};
-use client::{ApiRequestError, Backoff, TransactionOutcome};
+use stoa_client::Api;
+use stoa_client::transaction::{self, UnresolvedTransaction};
+use stoa_client::{ApiRequestError, Backoff, TransactionOutcome};
 use http::{HeaderValue, Method, StatusCode, header};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{ListParams, ObjectMeta};
-use manifests::bundle::{Transaction, TransactionOperation};
-use manifests::codec;
-use mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
+use stoa_manifests::bundle::{Transaction, TransactionOperation};
+use stoa_manifests::codec;
+use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -216,7 +216,7 @@ impl CallerStorage {
         let backoff = Backoff::exponential(50, 1_000);
         let should_retry = |unresolved: &UnresolvedTransaction| unresolved.elapsed < COMMIT_TIMEOUT;
         let path = transaction::PATH;
-        match client::submit(&self.client, path, transaction, backoff, should_retry).await {
+        match stoa_client::submit(&self.client, path, transaction, backoff, should_retry).await {
             TransactionOutcome::Applied(_) => Ok(()),
             TransactionOutcome::Rejected(failure) => Err(ApiRequestError::from(failure).into()),
             TransactionOutcome::Unknown(unresolved) => {
@@ -249,7 +249,7 @@ impl CallerStorage {
             let storage = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = retry_conflicts(|| storage.delete_truncated()).await {
-                    let error = client::error_chain(&error);
+                    let error = stoa_client::error_chain(&error);
                     tracing::warn!(error, "cannot delete the truncated entries of a Mesos log");
                 }
             });
@@ -293,7 +293,7 @@ impl From<kube::Error> for StorageCallError {
 impl StorageCallError {
     /// The library retries after a 503 and gives up after any other status.
     fn response(&self) -> MesosResponse {
-        let mut message = client::error_chain(self);
+        let mut message = stoa_client::error_chain(self);
         let status = match self {
             Self::Malformed(_) | Self::Refused(_) => StatusCode::BAD_REQUEST,
             Self::Unknown(_) => StatusCode::SERVICE_UNAVAILABLE,

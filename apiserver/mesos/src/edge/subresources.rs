@@ -1,11 +1,11 @@
 //! Requests to subresources of Stoa's API that `kube` has no method for.
 
-use client::transaction::WrittenObjects;
-use client::{Backoff, TransactionOutcome};
+use stoa_client::transaction::WrittenObjects;
+use stoa_client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{API_VERSION, Offer, Refusal};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::{API_VERSION, Offer, Refusal};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -115,10 +115,10 @@ impl SubresourceClient {
             body: removal.patch(),
         };
         let transaction = Transaction::new(Vec::new(), removals.iter().map(operation).collect());
-        let path = client::transaction::PATH;
+        let path = stoa_client::transaction::PATH;
         let backoff = Backoff::constant(0);
         let outcome =
-            client::submit_as::<WrittenObjects>(&self.client, path, transaction, backoff, |_| {
+            stoa_client::submit_as::<WrittenObjects>(&self.client, path, transaction, backoff, |_| {
                 false
             });
         matches!(outcome.await, TransactionOutcome::Applied(_))
@@ -141,7 +141,7 @@ impl SubresourceClient {
             .header("Content-Type", media)
             .body(body)
             .map_err(Error::HttpError)?;
-        client::request(&self.client, request).await
+        stoa_client::request(&self.client, request).await
     }
 }
 

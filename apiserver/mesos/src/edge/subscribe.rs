@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Api;
+use stoa_client::Api;
 use http::{Response, StatusCode};
 use kube::api::PostParams;
 use kube::core::ObjectMeta;
-use manifests::kinds::{Connection, Framework, ResourcePool, ResourcePoolSpec};
-use mesos::message::{FrameworkInfo, MesosId, SubscribeCall};
-use mesos::names;
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
-use mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
+use stoa_manifests::kinds::{Connection, Framework, ResourcePool, ResourcePoolSpec};
+use stoa_mesos_types::message::{FrameworkInfo, MesosId, SubscribeCall};
+use stoa_mesos_types::names;
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -52,7 +52,7 @@ enum SubscribeError {
 impl From<kube::Error> for SubscribeError {
     fn from(error: kube::Error) -> Self {
         let code = status_code(&error);
-        let error = client::ApiRequestError::from(error);
+        let error = stoa_client::ApiRequestError::from(error);
         match code {
             // Many clients give up after an ERROR event, so transient failures must not produce
             // one.
@@ -107,7 +107,7 @@ pub(super) async fn subscribe(
         Err(SubscribeError::Unavailable(reason)) => {
             tracing::warn!(reason, "cannot subscribe a framework right now");
             tokio::time::sleep(FAILURE_DELAY).await;
-            mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason)
+            stoa_mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason)
         }
     }
 }

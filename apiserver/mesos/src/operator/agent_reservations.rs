@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
-use manifests::kinds::{Agent, Reservation, VolumeObject};
+use stoa_manifests::kinds::{Agent, Reservation, VolumeObject};
 use serde_json::Value;
 
 use super::snapshot::{OperatorSnapshot, SnapshotKind, key};

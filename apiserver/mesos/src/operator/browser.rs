@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use mesos_listener::MesosRequest;
+use stoa_mesos_listener::MesosRequest;
 
 use super::error::OperatorError;
 

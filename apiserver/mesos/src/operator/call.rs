@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use http::{Method, StatusCode};
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
-use mesos_listener::{MesosRequest, MesosResponse, text};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
 
 use super::change::maintenance;

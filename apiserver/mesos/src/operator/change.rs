@@ -11,8 +11,8 @@ pub(crate) mod pools;
 
 pub(crate) mod reservations;
 
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::API_VERSION;
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::API_VERSION;
 use serde_json::Value;
 
 /// Builds a write to a `stoa.dev` object. Cluster-scoped objects have an empty namespace.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use mesos::message::SchedulerCall;
+use stoa_mesos_types::message::SchedulerCall;
 
 use super::snapshot::OperatorSnapshot;
 use crate::scheduler::agent_changes::AgentChange;

@@ -1,9 +1,9 @@
 //! `OperatorError`: an error response with the status code that Mesos would use.
 
-use client::FailureStatus;
-use client::transaction::UnresolvedTransaction;
+use stoa_client::FailureStatus;
+use stoa_client::transaction::UnresolvedTransaction;
 use http::StatusCode;
-use mesos_listener::{MesosResponse, text};
+use stoa_mesos_listener::{MesosResponse, text};
 
 /// An error response of the operator API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl From<UnresolvedTransaction> for OperatorError {
         } else {
             "and nothing was changed"
         };
-        let error = client::error_chain(&unresolved.last_error);
+        let error = stoa_client::error_chain(&unresolved.last_error);
         Self::unavailable(format!("The change was not confirmed, {outcome}: {error}"))
     }
 }

@@ -1,8 +1,8 @@
 //! Converts object changes to operator API events.
 
-use manifests::kinds::{Agent, AgentPhase, Framework};
-use mesos::names;
-use mesos::status::state;
+use stoa_manifests::kinds::{Agent, AgentPhase, Framework};
+use stoa_mesos_types::names;
+use stoa_mesos_types::status::state;
 use serde_json::{Value, json};
 
 use super::message;

@@ -5,8 +5,8 @@ mod item;
 
 use std::cmp::Ordering;
 
-use manifests::kinds::{Agent, AgentPhase};
-use mesos::names;
+use stoa_manifests::kinds::{Agent, AgentPhase};
+use stoa_mesos_types::names;
 use serde_json::{Value, json};
 
 use super::master_details::MasterDetails;
@@ -238,7 +238,7 @@ pub(crate) fn roles(
         let quota = pool
             .and_then(|pool| pool.spec.quota.clone())
             .unwrap_or_default();
-        let exact = |list: &manifests::resources::ResourceList| list.exact().unwrap_or_default();
+        let exact = |list: &stoa_manifests::resources::ResourceList| list.exact().unwrap_or_default();
         let mut taken = sum.used.clone();
         super::totals::add(&mut taken, &sum.offered);
         let reserved = sum.reserved.get(name).cloned().unwrap_or_default();
@@ -258,9 +258,9 @@ pub(crate) fn roles(
 
 /// Formats the scalar resources that are present in `exact`. Absent resources are omitted instead
 /// of being reported as 0.
-fn amounts(exact: &manifests::resources::Resources) -> Value {
+fn amounts(exact: &stoa_manifests::resources::Resources) -> Value {
     let scalars = exact.scalars();
     let scalars =
-        scalars.map(|(name, n)| (name.to_owned(), json!(mesos::amounts::to_scalar(name, n))));
+        scalars.map(|(name, n)| (name.to_owned(), json!(stoa_mesos_types::amounts::to_scalar(name, n))));
     scalars.collect::<serde_json::Map<_, _>>().into()
 }

@@ -1,7 +1,7 @@
 //! This server's identity, version and flags, as the operator API reports them.
 
 use jiff::Timestamp;
-use mesos::message::{MasterInfo, without_nulls};
+use stoa_mesos_types::message::{MasterInfo, without_nulls};
 use serde_json::{Map, Value, json};
 
 use super::counters::MessageCounters;

@@ -1,13 +1,13 @@
 //! Builds v1 operator API messages from the snapshot.
 
 use jiff::Timestamp;
-use manifests::codec;
-use manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
-use manifests::resources::{CPUS, REVOCABLE_CPUS, ResourceList, Resources};
-use mesos::message::{FrameworkInfo, MesosId, OperatorTask, without_nulls};
-use mesos::resource::ResourceFormat;
-use mesos::status::{FrameworkCapabilities, state};
-use mesos::{amounts, names, offer};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
+use stoa_manifests::resources::{CPUS, REVOCABLE_CPUS, ResourceList, Resources};
+use stoa_mesos_types::message::{FrameworkInfo, MesosId, OperatorTask, without_nulls};
+use stoa_mesos_types::resource::ResourceFormat;
+use stoa_mesos_types::status::{FrameworkCapabilities, state};
+use stoa_mesos_types::{amounts, names, offer};
 use serde_json::{Value, json};
 
 use super::snapshot::{SnapshotKey, mesos_framework_id};

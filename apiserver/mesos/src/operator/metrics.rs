@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::AgentPhase;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, REVOCABLE_CPUS, Resources};
-use mesos::message::MesosTaskStatus;
-use mesos::status::state;
-use mesos::{amounts, names};
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, REVOCABLE_CPUS, Resources};
+use stoa_mesos_types::message::MesosTaskStatus;
+use stoa_mesos_types::status::state;
+use stoa_mesos_types::{amounts, names};
 
 use super::master_details::MasterDetails;
 use super::message;

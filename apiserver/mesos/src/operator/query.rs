@@ -1,6 +1,6 @@
 //! `Query`: the parameters of a query string or form body.
 
-use manifests::url::GoUrl;
+use stoa_manifests::url::GoUrl;
 
 /// Decoded name-value pairs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

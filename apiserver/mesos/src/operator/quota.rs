@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::Quota;
-use manifests::resources::{PORTS, ResourceList, Resources, canonical};
-use mesos::message::{SetQuotaRequest, UpdateQuotaCall};
-use mesos::{amounts, names};
+use stoa_manifests::kinds::Quota;
+use stoa_manifests::resources::{PORTS, ResourceList, Resources, canonical};
+use stoa_mesos_types::message::{SetQuotaRequest, UpdateQuotaCall};
+use stoa_mesos_types::{amounts, names};
 use serde_json::{Map, Value, json};
 
 use super::snapshot::OperatorSnapshot;

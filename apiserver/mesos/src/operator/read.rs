@@ -1,7 +1,7 @@
 //! Responses to the read-only calls of the v1 operator API.
 
-use manifests::kinds::AgentPhase;
-use mesos::names;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_mesos_types::names;
 use serde_json::{Value, json};
 
 use super::message;

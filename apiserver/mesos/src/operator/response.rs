@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{ALLOW, CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
-use mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
+use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
 
 /// The content encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

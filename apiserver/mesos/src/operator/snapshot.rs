@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
+use stoa_manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -118,7 +118,7 @@ impl OperatorSnapshot {
                 .map(|framework| framework.spec.pool.clone())
         };
         let pool = summary.pool.clone().or_else(first);
-        pool.unwrap_or_else(|| mesos::names::DEFAULT_POOL.to_owned())
+        pool.unwrap_or_else(|| stoa_mesos_types::names::DEFAULT_POOL.to_owned())
     }
 
     /// Returns the agent with this name.

@@ -1,9 +1,9 @@
 //! `MesosTaskSummary`: the parts of a task that lists and totals need. The full object is many
 //! times larger.
 
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{ResourceList, Resources};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{ResourceList, Resources};
 use serde_json::{Map, Value, json};
 
 use crate::scheduler::revision_of;
@@ -139,7 +139,7 @@ impl MesosTaskSummary {
             (None, None) => (MesosTaskRole::Task, None, None),
         };
         let id = id.unwrap_or(own);
-        let mesos_status = mesos::status::from_task(task, id);
+        let mesos_status = stoa_mesos_types::status::from_task(task, id);
         let details = match (role, executor) {
             (MesosTaskRole::Executor, Some(info)) => executor_info(info),
             (MesosTaskRole::Executor | MesosTaskRole::Task, _) => details(task, info),
@@ -152,7 +152,7 @@ impl MesosTaskSummary {
             framework: task.spec.framework.clone(),
             framework_id: framework_id(
                 namespace,
-                mesos::names::framework_id(task),
+                stoa_mesos_types::names::framework_id(task),
                 mesos.is_some(),
             ),
             agent: agent.clone(),
@@ -235,7 +235,7 @@ fn details(task: &Task, info: Option<&Value>) -> Value {
         }
         None => {
             let labels = task.metadata.labels.iter().flatten();
-            let labels = labels.filter(|(key, _)| *key != manifests::derived::NO_BACKUP_LABEL);
+            let labels = labels.filter(|(key, _)| *key != stoa_manifests::derived::NO_BACKUP_LABEL);
             let labels = labels.map(|(key, value)| json!({"key": key, "value": value}));
             let labels: Vec<Value> = labels.collect();
             if !labels.is_empty() {

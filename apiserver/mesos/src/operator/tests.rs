@@ -6,7 +6,7 @@ mod changes;
 
 mod pages;
 
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use serde_json::{Value, json};
 
 use super::master_details::MasterDetails;
@@ -72,7 +72,7 @@ fn spark(connected: bool) -> Value {
 /// Two agents, a Mesos framework with tasks and an executor, a native framework, an offer and a
 /// reservation.
 fn cluster() -> OperatorSnapshot {
-    use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
+    use stoa_manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
     let mut snapshot = OperatorSnapshot::default();
     let empty = json!({});
     put::<Agent>(&mut snapshot, agent("a1", "Ready", false));

@@ -4,9 +4,9 @@ mod itemised;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Offer, OfferPhase, Reservation, VolumeObject};
-use manifests::lifecycle::TaskState;
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::kinds::{Offer, OfferPhase, Reservation, VolumeObject};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{Milli, Resources};
 
 use super::message::has_ended;
 use super::snapshot::{OperatorSnapshot, SnapshotKey, mesos_framework_id};
@@ -157,7 +157,7 @@ impl<'a> SnapshotTotals<'a> {
                 .get(&(namespace, summary.framework.as_str()))
                 .copied()
         };
-        own.or_else(first).unwrap_or(mesos::names::DEFAULT_POOL)
+        own.or_else(first).unwrap_or(stoa_mesos_types::names::DEFAULT_POOL)
     }
 
     /// Returns the list in which Mesos would show the task.

@@ -1,7 +1,7 @@
 //! `ResponseWriter`: serializes a large response incrementally, so that it is never fully in memory
 //! as `Value`s.
 
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use serde_json::{Map, Value};
 
 /// Number of list items that are encoded in one protobuf fragment. Larger batches use more memory.

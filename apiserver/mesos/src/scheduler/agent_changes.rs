@@ -1,9 +1,9 @@
 //! `AgentPhases`: derives the registrations and losses of agents from a watch of Agents.
 
-use client::ListWatchUpdate;
-use client::reflector::{Reflector, watched_key};
-use manifests::kinds::agent::FRAMEWORKS_NOTIFIED;
-use manifests::kinds::{Agent, AgentPhase};
+use stoa_client::ListWatchUpdate;
+use stoa_client::reflector::{Reflector, watched_key};
+use stoa_manifests::kinds::agent::FRAMEWORKS_NOTIFIED;
+use stoa_manifests::kinds::{Agent, AgentPhase};
 
 /// A change in the set of agents that can run tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ impl AgentPhases {
 #[cfg(test)]
 mod tests {
     use ListWatchUpdate::{Deleted, Item, Reset, Synced};
-    use manifests::kinds::{AgentSpec, AgentStatus};
+    use stoa_manifests::kinds::{AgentSpec, AgentStatus};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use mesos::message::{AcknowledgeCall, FrameworkInfo, SchedulerCall, SubscribeCall};
+use stoa_mesos_types::message::{AcknowledgeCall, FrameworkInfo, SchedulerCall, SubscribeCall};
 
 /// The Mesos call types. The flag is true if the call must contain a field named after its type, in
 /// lower case.
@@ -101,10 +101,10 @@ fn uuid_error(text: &str) -> Option<String> {
 /// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
 pub(crate) fn framework_info_error(info: &FrameworkInfo) -> Option<String> {
-    if let Some(reason) = mesos::fields::rejection("FrameworkInfo", &info.clone().into()) {
+    if let Some(reason) = stoa_mesos_types::fields::rejection("FrameworkInfo", &info.clone().into()) {
         return Some(reason);
     }
-    let capabilities = mesos::status::FrameworkCapabilities::from_info(info);
+    let capabilities = stoa_mesos_types::status::FrameworkCapabilities::from_info(info);
     if capabilities.multi_role && info.role.is_some() {
         return Some(
             "'FrameworkInfo.role' must not be set when the framework is MULTI_ROLE capable"
@@ -117,7 +117,7 @@ pub(crate) fn framework_info_error(info: &FrameworkInfo) -> Option<String> {
                 .to_owned(),
         );
     }
-    if let Some(reason) = info.known_id().and_then(mesos::names::id_problem) {
+    if let Some(reason) = info.known_id().and_then(stoa_mesos_types::names::id_problem) {
         return Some(format!("'FrameworkInfo.id' {reason}"));
     }
     let timeout = info.failover_timeout;
@@ -133,7 +133,7 @@ pub(crate) fn framework_info_error(info: &FrameworkInfo) -> Option<String> {
                 "'FrameworkInfo.roles' contains duplicate items: {role}"
             ));
         }
-        if let Err(reason) = mesos::names::pool(role) {
+        if let Err(reason) = stoa_mesos_types::names::pool(role) {
             return Some(format!("'FrameworkInfo' has an invalid role: {reason}"));
         }
     }
@@ -167,7 +167,7 @@ pub(crate) fn updated_info(
 /// Returns the roles of a framework. A single-role framework defaults to `*`.
 #[must_use]
 pub(crate) fn roles(info: &FrameworkInfo) -> Vec<String> {
-    if !info.roles.is_empty() || mesos::status::FrameworkCapabilities::from_info(info).multi_role {
+    if !info.roles.is_empty() || stoa_mesos_types::status::FrameworkCapabilities::from_info(info).multi_role {
         return info.roles.clone();
     }
     vec![info.role.as_deref().unwrap_or("*").to_owned()]

@@ -1,9 +1,9 @@
 //! Converts REQUEST and `offer_filters` to the demand of a Framework.
 
-use manifests::kinds::{OfferMinimum, TaskDemand};
-use manifests::resources::ResourceList;
-use mesos::message::{FrameworkInfo, RequestCall, ResourceQuantities};
-use mesos::{amounts, names};
+use stoa_manifests::kinds::{OfferMinimum, TaskDemand};
+use stoa_manifests::resources::ResourceList;
+use stoa_mesos_types::message::{FrameworkInfo, RequestCall, ResourceQuantities};
+use stoa_mesos_types::{amounts, names};
 use serde_json::{Value, json};
 
 use super::check;

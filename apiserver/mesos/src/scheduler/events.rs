@@ -1,6 +1,6 @@
 //! Builds the events of the scheduler API.
 
-use mesos::message::MesosTaskStatus;
+use stoa_mesos_types::message::MesosTaskStatus;
 use serde_json::{Value, json};
 
 /// Seconds between heartbeats, as in Mesos.

@@ -1,13 +1,13 @@
 //! Converts a `FrameworkInfo` and its offer options to a Framework spec.
 
-use manifests::duration::Span;
-use manifests::kinds::framework::{Demand, OfferConstraints};
-use manifests::kinds::{
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::framework::{Demand, OfferConstraints};
+use stoa_manifests::kinds::{
     Constraint, ConstraintOperator, FrameworkSpec, HOSTNAME_ATTRIBUTE, OfferMinimum, Scheduler,
 };
-use manifests::pattern;
-use mesos::message::{AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall};
-use mesos::names;
+use stoa_manifests::pattern;
+use stoa_mesos_types::message::{AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall};
+use stoa_mesos_types::names;
 
 use super::{check, demand};
 

@@ -13,10 +13,10 @@ mod task_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Framework, Offer, OfferPhase, OfferSpec};
-use manifests::lifecycle::TaskState;
-use mesos::message::{FrameworkInfo, MesosTaskStatus};
-use mesos::status::FrameworkCapabilities;
+use stoa_manifests::kinds::{Framework, Offer, OfferPhase, OfferSpec};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_mesos_types::message::{FrameworkInfo, MesosTaskStatus};
+use stoa_mesos_types::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
 use self::acknowledgements::AcknowledgementState;
@@ -254,9 +254,9 @@ impl SchedulerSession {
         {
             return None;
         }
-        let role = mesos::names::role(&offer.spec.pool);
+        let role = stoa_mesos_types::names::role(&offer.spec.pool);
         let mut shown =
-            mesos::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
+            stoa_mesos_types::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
         let executors = self.executor_ids(&offer.spec.agent).into_iter();
         let executors: Vec<Value> = executors.map(|id| json!({"value": id})).collect();
         if !executors.is_empty() {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use client::FailureStatus;
+use stoa_client::FailureStatus;
 use kube::core::response::StatusCause;
-use manifests::accept::RefusalCause;
-use manifests::bundle::{
+use stoa_manifests::accept::RefusalCause;
+use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
-use manifests::kinds::{API_VERSION, Acceptance, Conversion};
-use mesos::agent_resources::PlannedWrite;
+use stoa_manifests::kinds::{API_VERSION, Acceptance, Conversion};
+use stoa_mesos_types::agent_resources::PlannedWrite;
 use serde_json::json;
 
 /// Returns the guards and operations of writes to Reservations and Volumes.

@@ -6,7 +6,7 @@
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::ObjectMeta;
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 

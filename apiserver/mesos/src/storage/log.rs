@@ -6,8 +6,8 @@
 
 use k8s_openapi::ByteString;
 use kube::api::ObjectMeta;
-use manifests::bundle::TransactionOperation;
-use manifests::codec;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{StorageLayout, StoredValue, StoredValueHeader};

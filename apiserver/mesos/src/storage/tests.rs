@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::layout::{PART_BYTES, StorageLayout, StoredValue};
 use super::log::{HEAD_KEY, LogAction, LogBounds, LogWrite, StoredLogHead};

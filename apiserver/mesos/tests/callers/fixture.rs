@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use apiserver::{Handle, Options, Service};
+use stoa_apiserver::{Handle, Options, Service};
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ impl MesosTenantFixture {
         let led = leadership.wait_for(|now| now.local);
         drop(timeout(TIMEOUT, led).await.unwrap().unwrap());
         let (acting, policy) = (handle.clone(), handle.clone());
-        let options = mesos_master::Options {
+        let options = stoa_mesos_master::Options {
             client: handle.client(),
             impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
             authorize: Arc::new(move |user, groups, verb, plural, object| {
@@ -91,7 +91,7 @@ impl MesosTenantFixture {
         };
         let listener = TcpListener::bind(loopback).await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(mesos_master::serve(listener, options, stop.clone()));
+        tokio::spawn(stoa_mesos_master::serve(listener, options, stop.clone()));
         let cluster = Self {
             handle,
             address,
@@ -233,7 +233,7 @@ pub(crate) async fn code_of(
     let request = request.body(body.to_string().into_bytes()).unwrap();
     match client.request::<Value>(request).await {
         Ok(_) => 200,
-        Err(error) => mesos_master::edge::subresources::status_code(&error),
+        Err(error) => stoa_mesos_master::edge::subresources::status_code(&error),
     }
 }
 

@@ -51,10 +51,10 @@ async fn populate(cluster: &MesosTenantFixture, namespace: &str, marker: &str) {
 /// Returns the responses of all legacy endpoints and all calls without arguments.
 async fn read_all_endpoints(cluster: &MesosTenantFixture, headers: &str) -> String {
     let mut all = String::new();
-    for path in mesos_master::paths() {
+    for path in stoa_mesos_master::paths() {
         all += &cluster.page(headers, path).await;
     }
-    for kind in mesos_master::operator_calls() {
+    for kind in stoa_mesos_master::operator_calls() {
         if kind != "SUBSCRIBE" {
             let call = json!({"type": kind, kind.to_lowercase(): {}}).to_string();
             all += &cluster
@@ -77,7 +77,7 @@ fn the_tables_name_every_call_of_the_protocol() {
     let types = types.unwrap().split(", ");
     let mut types: Vec<_> = types.map(|one| one.split_once(' ').unwrap().0).collect();
     types.sort_unstable();
-    assert_eq!(mesos_master::operator_calls(), types);
+    assert_eq!(stoa_mesos_master::operator_calls(), types);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -433,13 +433,13 @@ async fn writing_a_credential_requires_permission_to_act_as_its_account() {
     own["metadata"]["annotations"]["kubernetes.io/service-account.name"] = "own".into();
     let target =
         json!({"apiVersion": "v1", "resource": "secrets", "namespace": "team-b", "name": "new"});
-    let operation = manifests::bundle::TransactionOperation {
+    let operation = stoa_manifests::bundle::TransactionOperation {
         target: serde_json::from_value(target).unwrap(),
         subresource: None,
-        verb: manifests::bundle::TransactionVerb::Apply,
+        verb: stoa_manifests::bundle::TransactionVerb::Apply,
         body: new.clone(),
     };
-    let transaction = json!(manifests::bundle::Transaction::new(
+    let transaction = json!(stoa_manifests::bundle::Transaction::new(
         Vec::new(),
         vec![operation]
     ));

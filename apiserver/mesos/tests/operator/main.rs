@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::{Options, Service};
+use stoa_apiserver::{Options, Service};
 use http::{HeaderValue, Method, Request};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use kube::Client;
-use mesos_listener::{MesosBody, MesosRequest};
-use mesos_master::auth::MesosCaller;
-use mesos_master::{MasterContext, operator};
+use stoa_mesos_listener::{MesosBody, MesosRequest};
+use stoa_mesos_master::auth::MesosCaller;
+use stoa_mesos_master::{MasterContext, operator};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

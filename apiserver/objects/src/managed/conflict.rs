@@ -1,6 +1,6 @@
 //! Server-side apply conflicts, worded as in Kubernetes (`managedfields/internal/conflict.go`).
 
-use manifests::value_budget::PROBLEMS_MAX;
+use stoa_manifests::value_budget::PROBLEMS_MAX;
 
 use super::entry::ManagerEntry;
 use super::set::{FieldSet, format_path};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::{Map, Value};
 
 use super::literal::OrderedJson;

@@ -2,7 +2,7 @@
 //! annotation count as kubectl's, and the annotation is kept up to date
 //! (`managedfields/internal/lastapplied*.go`).
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
 
 use super::apply::Applier;

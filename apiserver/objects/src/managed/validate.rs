@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::value_budget::PROBLEMS_MAX;
+use stoa_manifests::value_budget::PROBLEMS_MAX;
 use serde_json::{Map as Fields, Value};
 
 use super::element::Element;

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::PodStatus;
-use manifests::codec::{self, JsonFields};
+use stoa_manifests::codec::{self, JsonFields};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::sorted::write_sorted;
 use super::{HEADER_BYTES, LAYOUT_VERSION, finish, parts, write_json};

@@ -1,10 +1,10 @@
 //! Converts a decoded protobuf message to the JSON that Go writes for the same object.
 
 use jiff::Timestamp;
-use manifests::codec;
-use manifests::value_budget::{ValueBudget, count_json};
-use proto_codec::error::ProtoDecodeError;
-use proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout};
+use stoa_manifests::codec;
+use stoa_manifests::value_budget::{ValueBudget, count_json};
+use stoa_proto_codec::error::ProtoDecodeError;
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
 use super::tables::message_of;

@@ -1,7 +1,7 @@
 //! Removes the values that Go's encoder omits, by the `omitempty` tags in the tables. A spec then
 //! equals itself after it has passed through a Go client, which the checks of immutable fields rely on.
 
-use proto_codec::table::{ProtoCardinality, ProtoMessageLayout};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
 use super::tables;

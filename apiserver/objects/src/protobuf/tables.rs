@@ -1,5 +1,5 @@
 //! The types of the built-in kinds. `generate.py` derives `kinds.txt` from Kubernetes' definitions,
-//! in the format of `proto_codec::table`. Field names are those of JSON. The options are:
+//! in the format of `stoa_proto_codec::table`. Field names are those of JSON. The options are:
 //!
 //! | on | option | meaning |
 //! |---|---|---|
@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use proto_codec::table::{self, ProtoField, ProtoFieldType, ProtoMessageLayout, ProtoSchemaTable};
+use stoa_proto_codec::table::{self, ProtoField, ProtoFieldType, ProtoMessageLayout, ProtoSchemaTable};
 
 /// Returns the parsed `kinds.txt`.
 pub(crate) fn table() -> &'static ProtoSchemaTable {

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use manifests::schema;
+use stoa_manifests::schema;
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::ResourceDescriptor;
 use super::definition::fields::{CrdSpec, CrdVersionSpec};

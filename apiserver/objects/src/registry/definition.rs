@@ -12,9 +12,9 @@ mod path;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use manifests::jsonpath::JsonPathExpr;
-use manifests::kinds::GROUP;
-use manifests::schema::FieldErrorReason;
+use stoa_manifests::jsonpath::JsonPathExpr;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::schema::FieldErrorReason;
 use serde_json::Value;
 
 use self::fields::{Crd, CrdColumn, CrdSpec, CrdVersionSpec};

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
 
 use crate::rules::ValidationRules;

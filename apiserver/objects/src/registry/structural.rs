@@ -3,7 +3,7 @@
 
 mod logic;
 
-use cel::flag;
+use stoa_cel::flag;
 use serde_json::Value;
 
 use crate::status::StatusCause;

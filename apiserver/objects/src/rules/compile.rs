@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cel::{CelProgram, CelType, flag, map_value_schema};
+use stoa_cel::{CelProgram, CelType, flag, map_value_schema};
 use serde_json::Value as Json;
 
 use crate::status::StatusCause;

@@ -2,7 +2,7 @@
 //! `schema/cel/validation.go`). Transition rules run where old and new values can be correlated. A
 //! rule that fails on an unchanged value is ignored (ratcheting).
 
-use cel::{
+use stoa_cel::{
     CelProgram, CostBudget, EvaluationError, Value, ValueShape, VariableResolver, flag,
     map_value_schema,
 };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::field;
 use crate::object;

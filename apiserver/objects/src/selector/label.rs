@@ -1,6 +1,6 @@
 //! Label selectors: `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>5`.
 
-use manifests::selector::LabelOperator;
+use stoa_manifests::selector::LabelOperator;
 use serde_json::{Map, Value};
 
 use crate::status::StatusError;
@@ -219,7 +219,7 @@ fn is_punctuation(token: &str) -> bool {
 }
 
 fn check(requirement: &LabelRequirement) -> Result<(), StatusError> {
-    if let Some(problem) = manifests::names::label_key(&requirement.key) {
+    if let Some(problem) = stoa_manifests::names::label_key(&requirement.key) {
         let key = &requirement.key;
         return Err(parse_error(&format!(
             "key: Invalid value: \"{key}\": {problem}"
@@ -244,7 +244,7 @@ fn check(requirement: &LabelRequirement) -> Result<(), StatusError> {
     let bad = requirement
         .values
         .iter()
-        .find_map(|v| Some((v, manifests::names::label_value(v)?)));
+        .find_map(|v| Some((v, stoa_manifests::names::label_value(v)?)));
     match bad {
         Some((value, problem)) => {
             let key = &requirement.key;

@@ -1,7 +1,7 @@
 //! Errors of admission: denials by webhooks and policies, and the internal errors that make the
 //! engine recompute a write.
 
-use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
+use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::Value;
 
 use super::{GroupResource, InternalReason, StatusCause, StatusError};

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use manifests::schema::{FieldError, FieldErrorReason};
-use manifests::validate::causes::FieldCauses;
+use stoa_manifests::schema::{FieldError, FieldErrorReason};
+use stoa_manifests::validate::causes::FieldCauses;
 use serde_json::Value;
 
 /// The API group and plural of a resource, as error messages name it.

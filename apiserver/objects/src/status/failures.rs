@@ -1,7 +1,7 @@
 //! Constructors of API errors, each with the same code, reason and message as in Kubernetes.
 
-use manifests::schema::FieldErrorReason;
-use manifests::value_budget::{PROBLEMS_MAX, TooManyValues};
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_manifests::value_budget::{PROBLEMS_MAX, TooManyValues};
 
 use super::cause::write_dotted;
 use super::{GroupResource, StatusCause, StatusError};

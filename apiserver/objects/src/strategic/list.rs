@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use manifests::value_budget;
+use stoa_manifests::value_budget;
 use serde_json::{Map, Value};
 
 use super::{

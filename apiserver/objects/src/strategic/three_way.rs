@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::{Map, Value};
 
 use super::list::order_by_rank;

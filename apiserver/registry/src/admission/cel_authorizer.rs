@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use cel::{CelAuthzDecision, CelResourceAttributes};
-use objects::user::{RequestAttributes, SERVICE_ACCOUNTS, User};
+use stoa_cel::{CelAuthzDecision, CelResourceAttributes};
+use stoa_objects::user::{RequestAttributes, SERVICE_ACCOUNTS, User};
 
 use crate::authorize::Authorizer;
 use crate::rbac;
@@ -30,8 +30,8 @@ pub(crate) fn service_account(namespace: &str, name: &str) -> User {
     }
 }
 
-impl cel::CelAuthorizer for AdmissionAuthorizer {
-    fn service_account(&self, namespace: &str, name: &str) -> Arc<dyn cel::CelAuthorizer> {
+impl stoa_cel::CelAuthorizer for AdmissionAuthorizer {
+    fn service_account(&self, namespace: &str, name: &str) -> Arc<dyn stoa_cel::CelAuthorizer> {
         Arc::new(Self {
             user: service_account(namespace, name),
             authorizer: self.authorizer.clone(),
@@ -73,8 +73,8 @@ impl AdmissionAuthorizer {
 
 #[cfg(test)]
 mod tests {
-    use cel::{CelProgram, CostBudget, Value};
-    use objects::keys::ObjectKeyParts;
+    use stoa_cel::{CelProgram, CostBudget, Value};
+    use stoa_objects::keys::ObjectKeyParts;
     use serde_json::json;
 
     use super::*;

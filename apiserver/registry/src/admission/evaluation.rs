@@ -2,8 +2,8 @@
 //!
 //! Rules, texts and budgets: Kubernetes' `pkg/admission/plugin/policy/validating/validator.go`.
 
-use cel::{OBJECT_COST_MAX, Value};
-use objects::registry::ResourceRegistry;
+use stoa_cel::{OBJECT_COST_MAX, Value};
+use stoa_objects::registry::ResourceRegistry;
 
 use super::expression::{Expression, ExpressionError};
 use super::inputs::{BindingFailure, Inputs, PolicyVariables, RequestData, params};

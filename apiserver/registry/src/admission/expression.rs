@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cel::{CelProgram, CelType, CostBudget, EvaluationError, Value, VariableResolver};
+use stoa_cel::{CelProgram, CelType, CostBudget, EvaluationError, Value, VariableResolver};
 use serde_json::Value as Json;
 
 use super::variables::{namespace_schema, request_schema};
@@ -195,7 +195,7 @@ pub(crate) fn is_identifier(name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     name.starts_with(|c: char| word(c) && !c.is_ascii_digit())
         && name.chars().all(word)
-        && !cel::RESERVED_WORDS.contains(&name)
+        && !stoa_cel::RESERVED_WORDS.contains(&name)
 }
 
 #[cfg(test)]
@@ -203,7 +203,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use cel::{CALL_COST_MAX, ValueShape};
+    use stoa_cel::{CALL_COST_MAX, ValueShape};
 
     fn evaluate(text: &str, object: &Json) -> Result<bool, String> {
         let compiled = Expression::compile(text, Declarations::default(), ExpectedType::Bool)?;

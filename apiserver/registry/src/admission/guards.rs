@@ -4,8 +4,8 @@
 //! count as true. A wildcard is no rule for Stoa's kinds either: Gatekeeper, for example, gets every
 //! object, and allows those for which it has no constraint.
 
-use manifests::kinds::GROUP;
-use objects::registry::builtin::admission::{MUTATING, MUTATING_POLICIES, POLICIES, VALIDATING};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::registry::builtin::admission::{MUTATING, MUTATING_POLICIES, POLICIES, VALIDATING};
 use serde_json::Value;
 
 use super::matching::AdmissionMatcher;

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cel::{CelResourceAttributes, CostBudget, Error, Value, ValueShape, VariableResolver};
+use stoa_cel::{CelResourceAttributes, CostBudget, Error, Value, ValueShape, VariableResolver};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::codec;
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::status::StatusError;
-use objects::user::{RequestAttributes, User};
-use objects::{keys, object};
+use stoa_manifests::codec;
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_objects::{keys, object};
 use serde_json::Value as Json;
 
 use super::expression::{Expression, ExpressionError};

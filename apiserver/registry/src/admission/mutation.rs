@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use cel::OBJECT_COST_MAX;
+use stoa_cel::OBJECT_COST_MAX;
 use json_patch::PatchOperation;
-use manifests::codec;
-use objects::managed::{merge, validate};
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_objects::managed::{merge, validate};
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::evaluation::conditions_match;

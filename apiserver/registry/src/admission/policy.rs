@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::status::StatusError;
-use objects::{metadata, partial, partial_structs};
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::status::StatusError;
+use stoa_objects::{metadata, partial, partial_structs};
 use serde_json::Value as Json;
 
 use super::audit_annotations::{self, AuditAnnotations};

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::derived::{Derive, KeyRevision};
-use objects::registry::ResourceDescriptor;
-use objects::registry::builtin::admission::{
+use stoa_objects::derived::{Derive, KeyRevision};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::registry::builtin::admission::{
     BINDINGS, GROUP, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES, VALIDATING,
 };
-use objects::{keys, object};
+use stoa_objects::{keys, object};
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::matching::AdmissionMatcher;
 use super::policy::{ActivePolicy, AdmissionPolicy, PolicyBinding};

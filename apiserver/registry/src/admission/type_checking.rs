@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use serde_json::{Value as Json, json};
 
 use super::expression::{Declarations, ExpectedType, Expression, VariableTypes};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use objects::conversion::PendingConversion;
-use objects::metadata;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_objects::conversion::PendingConversion;
+use stoa_objects::metadata;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::matching::AdmissionRequest;

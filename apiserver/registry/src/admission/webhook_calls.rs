@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use objects::conversion::{self, PendingConversion};
-use objects::status::StatusError;
+use stoa_objects::conversion::{self, PendingConversion};
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

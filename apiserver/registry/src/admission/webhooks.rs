@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use objects::metadata;
-use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
-use objects::webhook::WebhookClientConfig;
+use stoa_objects::metadata;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::status::StatusError;
+use stoa_objects::webhook::WebhookClientConfig;
 use serde_json::Value;
 
 use super::evaluation;

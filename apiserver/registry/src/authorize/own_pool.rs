@@ -3,11 +3,11 @@
 //! The rule covers only `get`. Lists, watches and views share their encoded objects between callers,
 //! so they need a role.
 
-use manifests::kinds::ResourcePool;
-use objects::keys;
-use objects::object::{self, ResponseObject};
-use objects::status::StatusError;
-use objects::user::{RequestAttributes, User};
+use stoa_manifests::kinds::ResourcePool;
+use stoa_objects::keys;
+use stoa_objects::object::{self, ResponseObject};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{RequestAttributes, User};
 use serde_json::json;
 
 use super::{AllowReason, Authorizer, GROUP, RoleSource};
@@ -49,7 +49,7 @@ impl Authorizer {
             Some(AllowReason::OwnPool) | None => {}
         }
         let mut pool: ResourcePool =
-            manifests::codec::from_value(&response.to_value()).map_err(StatusError::internal)?;
+            stoa_manifests::codec::from_value(&response.to_value()).map_err(StatusError::internal)?;
         if let Some(spending) = pool.status.as_mut().and_then(|it| it.spending.as_mut()) {
             spending
                 .namespaces

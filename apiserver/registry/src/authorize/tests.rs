@@ -203,7 +203,7 @@ fn everything() -> Authorizer {
 
 fn granting(rules: &Value) -> Authorizer {
     let piece = |plural: &str, object: &Value| {
-        let parts = objects::keys::ObjectKeyParts {
+        let parts = stoa_objects::keys::ObjectKeyParts {
             group: crate::rbac::GROUP,
             plural,
             namespace: None,

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use manifests::kinds::{Network, PodSettings, TaskStatus};
+use stoa_manifests::kinds::{Network, PodSettings, TaskStatus};
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::DraftObject;
 

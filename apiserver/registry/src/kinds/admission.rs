@@ -13,12 +13,12 @@ pub(crate) mod ranges;
 
 pub(crate) mod webhooks;
 
-use manifests::schema::FieldErrorReason;
-use objects::registry::builtin::admission::{
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_objects::registry::builtin::admission::{
     BINDINGS, GROUP, LIMIT_RANGES, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES,
     QUOTAS, VALIDATING,
 };
-use objects::status::StatusCause;
+use stoa_objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use crate::kinds::ResourceStrategy;

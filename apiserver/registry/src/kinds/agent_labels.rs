@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::codec;
-use manifests::kinds::{CsiPlugin, VERSION};
-use objects::status::StatusError;
-use objects::user::AGENTS;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{CsiPlugin, VERSION};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::AGENTS;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

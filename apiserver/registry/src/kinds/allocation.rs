@@ -1,14 +1,14 @@
 //! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
-use manifests::kinds::{
+use stoa_manifests::kinds::{
     Agent, GROUP, Offer, OfferPhase, Reservation, ResourcePoolSpec, VOLUME_FINALIZER, VolumeObject,
     VolumePhase,
 };
-use manifests::restore::CLAIM_ANNOTATION;
-use manifests::storage::VOLUME_NAMESPACE;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusCause;
-use objects::{keys, metadata};
+use stoa_manifests::restore::CLAIM_ANNOTATION;
+use stoa_manifests::storage::VOLUME_NAMESPACE;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusCause;
+use stoa_objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use crate::draft::DraftObject;

@@ -1,7 +1,7 @@
 //! APIService: a group version that an extension server serves.
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::Value;
 
 use super::{AgeFormatter, FieldCauses, KindStrategy, STATUS};

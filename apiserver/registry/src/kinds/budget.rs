@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::validate::placement;
+use stoa_manifests::validate::placement;
 
 use super::{FieldCauses, ResourceStrategy, id_of, typed};
 
 pub(super) const BUDGET: ResourceStrategy = ResourceStrategy {
-    name_rule: manifests::names::path_segment,
+    name_rule: stoa_manifests::names::path_segment,
     prepare: |_, object| object.typed::<PodDisruptionBudget>().map(drop),
     validate: |_, object, _| typed::validate(object, validate),
     ..ResourceStrategy::new(id_of::<PodDisruptionBudget>())

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
-use manifests::names;
-use manifests::validate::{SpecKind, placement};
+use stoa_manifests::names;
+use stoa_manifests::validate::{SpecKind, placement};
 use serde_json::{Value, json};
 
 use super::pod::{self, PREEMPTION_POLICIES, SYSTEM_PRIORITIES};

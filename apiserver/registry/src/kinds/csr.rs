@@ -10,10 +10,10 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
 };
-use manifests::schema::FieldErrorReason;
-use manifests::{codec, names};
-use objects::status::{StatusCause, StatusError};
-use objects::user::{MASTERS, RequestAttributes};
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_manifests::{codec, names};
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::user::{MASTERS, RequestAttributes};
 use serde_json::{Value, json};
 
 use self::conditions::{Condition, FINAL, has_condition};
@@ -22,7 +22,7 @@ use crate::csr_pem::{self, CsrSubject};
 use crate::draft::{self, DraftObject};
 use crate::kinds::{AgeFormatter, FieldCauses, ObjectChange, ResourceStrategy, typed};
 
-pub use objects::registry::builtin::certificates::{GROUP, PLURAL};
+pub use stoa_objects::registry::builtin::certificates::{GROUP, PLURAL};
 
 pub(super) const SIGNING_REQUEST: ResourceStrategy = ResourceStrategy {
     name_rule: names::path_segment,

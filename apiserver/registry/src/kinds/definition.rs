@@ -1,12 +1,12 @@
 //! CustomResourceDefinition: defaults, structural validation, and the status conditions that make
 //! it served.
 
-use manifests::kinds::GROUP;
-use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
-use objects::registry::definition;
-use objects::registry::definition::fields::{Crd, CrdCondition, CrdSpec, CrdStatus};
-use objects::status::{StatusCause, StatusError};
-use objects::{metadata, partial};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
+use stoa_objects::registry::definition;
+use stoa_objects::registry::definition::fields::{Crd, CrdCondition, CrdSpec, CrdStatus};
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{metadata, partial};
 use serde_json::{Value, json};
 
 use crate::draft::DraftObject;
@@ -62,7 +62,7 @@ fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), St
     }
     match spec.entry("conversion").or_insert(Value::Null) {
         absent if absent.is_null() => *absent = json!({"strategy": "None"}),
-        given => objects::webhook::default_port(given.pointer_mut("/webhook/clientConfig")),
+        given => stoa_objects::webhook::default_port(given.pointer_mut("/webhook/clientConfig")),
     }
     let first = crd.status.conditions.iter().flatten().next();
     let since = first.and_then(|one| one.last_transition_time.as_deref());
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn our_own_definitions_pass() {
-        for written in manifests::kinds::definitions() {
+        for written in stoa_manifests::kinds::definitions() {
             let value = serde_json::to_value(&written).unwrap();
             assert_eq!(
                 definition::check_spec(&completed(&value)["spec"]),

@@ -3,11 +3,11 @@
 //! fields have core/v1's names, also in error messages, as in Kubernetes.
 
 use k8s_openapi::api::core::v1::Event;
-use manifests::names;
-use objects::registry::ResourceDescriptor;
-use objects::registry::builtin::event::EVENT_TIMES;
-use objects::status::StatusCause;
-use objects::{metadata, partial};
+use stoa_manifests::names;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::registry::builtin::event::EVENT_TIMES;
+use stoa_objects::status::StatusCause;
+use stoa_objects::{metadata, partial};
 use serde_json::Value;
 
 use super::time;
@@ -190,7 +190,7 @@ fn same(one: Option<&Value>, other: Option<&Value>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::registry::builtin;
+    use stoa_objects::registry::builtin;
     use serde_json::json;
 
     fn fields(group: &str, object: &Value, old: Option<&Value>) -> Vec<String> {

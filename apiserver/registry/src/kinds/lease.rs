@@ -2,7 +2,7 @@
 //! `pkg/apis/coordination/validation`).
 
 use k8s_openapi::api::coordination::v1::Lease;
-use objects::status::StatusCause;
+use stoa_objects::status::StatusCause;
 use serde_json::Value;
 
 use super::time;

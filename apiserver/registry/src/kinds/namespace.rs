@@ -2,9 +2,9 @@
 //! empty.
 
 use k8s_openapi::api::core::v1::{Namespace, NamespaceStatus};
-use manifests::{codec, names};
-use objects::status::StatusError;
-use objects::user::MASTERS;
+use stoa_manifests::{codec, names};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::MASTERS;
 
 use super::causes::indexed;
 use super::task::pod_security;

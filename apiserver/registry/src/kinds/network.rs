@@ -24,7 +24,7 @@ use std::ops::RangeInclusive;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, Ingress};
-use manifests::names;
+use stoa_manifests::names;
 
 use self::claims::shared_names;
 use super::FieldCauses;

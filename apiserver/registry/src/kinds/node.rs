@@ -11,13 +11,13 @@ use k8s_openapi::api::core::v1::{
     NodeSystemInfo, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::agent::{UNREACHABLE_TAINT, starts_failing};
-use manifests::kinds::{Agent, AgentPhase, AgentStatus};
-use manifests::names;
-use manifests::resources::ResourceList;
+use stoa_manifests::kinds::agent::{UNREACHABLE_TAINT, starts_failing};
+use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus};
+use stoa_manifests::names;
+use stoa_manifests::resources::ResourceList;
 
-use manifests::validate::placement::EFFECTS;
-use objects::status::StatusCause;
+use stoa_manifests::validate::placement::EFFECTS;
+use stoa_objects::status::StatusCause;
 use serde_json::Value;
 
 use super::causes::{FieldCauses, indexed};

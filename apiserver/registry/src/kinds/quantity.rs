@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::resources::{Milli, QuantityError, ResourceList, kubernetes_name, quantity_text};
+use stoa_manifests::resources::{Milli, QuantityError, ResourceList, kubernetes_name, quantity_text};
 use serde_json::Value;
 
 /// Amounts by resource name.

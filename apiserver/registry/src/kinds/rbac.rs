@@ -4,11 +4,11 @@ use k8s_openapi::api::rbac::v1::{
     AggregationRule, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef,
     Subject,
 };
-use manifests::names;
-use manifests::validate::placement;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusCause;
-use objects::{partial, partial_structs};
+use stoa_manifests::names;
+use stoa_manifests::validate::placement;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusCause;
+use stoa_objects::{partial, partial_structs};
 use serde_json::Value;
 
 use super::causes::indexed;

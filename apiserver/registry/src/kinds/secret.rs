@@ -5,9 +5,9 @@ pub mod token;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use manifests::codec;
-use objects::status::StatusCause;
-use objects::{partial, partial_structs};
+use stoa_manifests::codec;
+use stoa_objects::status::StatusCause;
+use stoa_objects::{partial, partial_structs};
 use serde_json::Value;
 
 partial_structs! {

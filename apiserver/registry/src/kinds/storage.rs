@@ -11,12 +11,12 @@ mod csi;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::names;
-use manifests::resources::{Milli, QuantityError};
-use manifests::storage::{
+use stoa_manifests::names;
+use stoa_manifests::resources::{Milli, QuantityError};
+use stoa_manifests::storage::{
     BLOCK, CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER, READ_WRITE_ONCE_POD,
 };
-use objects::metadata;
+use stoa_objects::metadata;
 use serde_json::Value;
 
 use super::FieldCauses;

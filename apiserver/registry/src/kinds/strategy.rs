@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::Resource;
-use manifests::names;
-use objects::metadata;
-use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
-use objects::user::User;
+use stoa_manifests::names;
+use stoa_objects::metadata;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::user::User;
 use serde_json::Value;
 
 use crate::authorize::Authorizer;

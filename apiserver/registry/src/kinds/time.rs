@@ -1,7 +1,7 @@
 //! Normalises times with microseconds (`MicroTime`) to six decimals.
 
 use jiff::Timestamp;
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 /// Normalises the times at these JSON pointers. Absent ones stay absent.

@@ -1,9 +1,9 @@
 //! Builds the strategy of a kind from rules on its type.
 
-use manifests::codec;
-use objects::protobuf::omitempty::omit_zero_values;
-use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
+use stoa_manifests::codec;
+use stoa_objects::protobuf::omitempty::omit_zero_values;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::{id_of, quantity};

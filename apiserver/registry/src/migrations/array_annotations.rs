@@ -4,8 +4,8 @@
 //! Job is in its template, because new Pods must get it too.
 
 use bytes::Bytes;
-use objects::metadata;
-use objects::status::StatusError;
+use stoa_objects::metadata;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::{Step, edit, keys_of};
@@ -122,7 +122,7 @@ mod tests {
                 "metadata": {"namespace": "n", "name": "p", "uid": "u"}, "spec": pod_spec("main"),
             });
             staged.put(&task_key("n", "p"), task);
-            staged.put(&objects::keys::object("", "pods", Some("n"), "p"), pod);
+            staged.put(&stoa_objects::keys::object("", "pods", Some("n"), "p"), pod);
         });
         store.migrate(&STEP);
 

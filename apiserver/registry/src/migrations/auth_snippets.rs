@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::networking::v1::Ingress;
-use manifests::codec;
-use manifests::ingress::IngressSettings;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_manifests::ingress::IngressSettings;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::{Step, keys_of};

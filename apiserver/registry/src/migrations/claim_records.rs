@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use manifests::codec;
-use manifests::kinds::{GROUP, VolumeObject};
-use manifests::restore::{CLAIM_ANNOTATION, ClaimRecord};
-use manifests::storage::VOLUME_NAMESPACE;
-use objects::status::StatusError;
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, VolumeObject};
+use stoa_manifests::restore::{CLAIM_ANNOTATION, ClaimRecord};
+use stoa_manifests::storage::VOLUME_NAMESPACE;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{Step, edit, keys_of};

@@ -1,10 +1,10 @@
 //! Runs the steps on objects outside a cluster: those of a snapshot or a backup, before they are exported.
 
 use jiff::Timestamp;
-use manifests::data_version::DataVersion;
-use objects::served;
-use objects::user::User;
-use store::{KvItem, MemoryStore, Txn, TxnOp};
+use stoa_manifests::data_version::DataVersion;
+use stoa_objects::served;
+use stoa_objects::user::User;
+use stoa_store::{KvItem, MemoryStore, Txn, TxnOp};
 
 use super::steps_up_to;
 use crate::authorize::Authorizer;

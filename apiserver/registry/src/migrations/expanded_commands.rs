@@ -9,8 +9,8 @@
 //! covers what was submitted while the servers were being upgraded. Groups wait for the second, because a
 //! leader of 0.5.0 would take the change of an entry for an edit, and run ended members again.
 
-use manifests::codec;
-use manifests::kinds::{GROUP, GroupMember, TaskSpec, escape_references};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, GroupMember, TaskSpec, escape_references};
 use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};
@@ -72,8 +72,8 @@ fn loses_expansion(spec: &TaskSpec, had_time_limit: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::TaskStatus;
-    use manifests::lifecycle::process_at_bind;
+    use stoa_manifests::kinds::TaskStatus;
+    use stoa_manifests::lifecycle::process_at_bind;
 
     use super::*;
     use crate::migrations::testing::TestStore;

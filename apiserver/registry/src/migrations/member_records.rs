@@ -4,11 +4,11 @@
 //! deleted, and must not be created again.
 
 use bytes::Bytes;
-use manifests::codec;
-use manifests::kinds::{GROUP, GroupMember, MemberStatus};
-use manifests::lifecycle::TaskState;
-use objects::status::StatusError;
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, GroupMember, MemberStatus};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};

@@ -1,9 +1,9 @@
 //! Releases before 0.2.0 could store an Agent without its Node.
 
 use bytes::Bytes;
-use manifests::kinds::GROUP;
-use objects::keys;
-use objects::status::StatusError;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 
 use super::{Step, keys_of};
 use crate::staged_txn::StagedTxn;

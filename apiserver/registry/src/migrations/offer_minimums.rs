@@ -4,8 +4,8 @@
 //! subscription stores them in `demand.poolMinimums`.
 
 use bytes::Bytes;
-use manifests::kinds::GROUP;
-use objects::status::StatusError;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::{Step, keys_of};

@@ -2,13 +2,13 @@
 //! which prune by label could delete them.
 
 use bytes::Bytes;
-use manifests::codec;
-use manifests::kinds::GROUP;
-use manifests::storage::VOLUME_NAMESPACE;
-use objects::keys;
-use objects::object::{self, ObjectText};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::storage::VOLUME_NAMESPACE;
+use stoa_objects::keys;
+use stoa_objects::object::{self, ObjectText};
 use serde_json::{Value, json};
-use store::{KvItem, StoreView};
+use stoa_store::{KvItem, StoreView};
 
 use super::Step;
 use crate::staged_txn::StagedTxn;

@@ -2,12 +2,12 @@
 //! which a leader can tell that it has started from a snapshot.
 
 use bytes::Bytes;
-use manifests::kinds::GROUP;
-use manifests::kinds::recovery::{
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::recovery::{
     RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus,
 };
-use objects::status::StatusError;
-use objects::{keys, object};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
 use serde_json::json;
 
 use super::Step;

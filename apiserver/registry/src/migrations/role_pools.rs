@@ -9,11 +9,11 @@
 //! framework would otherwise lose its data.
 
 use bytes::Bytes;
-use manifests::kinds::{API_VERSION, GROUP};
-use mesos::message::FrameworkInfo;
-use mesos::names;
-use objects::status::StatusError;
-use objects::{keys, metadata, object};
+use stoa_manifests::kinds::{API_VERSION, GROUP};
+use stoa_mesos_types::message::FrameworkInfo;
+use stoa_mesos_types::names;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
 use super::{Step, keys_of};

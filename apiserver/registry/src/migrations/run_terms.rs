@@ -5,9 +5,9 @@
 //! come from there, and it is not outdated afterwards.
 
 use bytes::Bytes;
-use manifests::kinds::{GROUP, TaskStatus};
-use manifests::lifecycle;
-use objects::status::StatusError;
+use stoa_manifests::kinds::{GROUP, TaskStatus};
+use stoa_manifests::lifecycle;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};
@@ -58,8 +58,8 @@ fn record_terms(task: &mut Value) -> Option<()> {
 
 #[cfg(test)]
 mod tests {
-    use manifests::duration::Span;
-    use manifests::kinds::Task;
+    use stoa_manifests::duration::Span;
+    use stoa_manifests::kinds::Task;
 
     use super::*;
     use crate::migrations::testing::TestStore;

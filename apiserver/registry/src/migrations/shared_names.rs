@@ -2,10 +2,10 @@
 //! In a cluster with later servers, they changed and deleted objects without their claims.
 
 use bytes::Bytes;
-use manifests::codec;
-use objects::{keys, metadata, object};
+use stoa_manifests::codec;
+use stoa_objects::{keys, metadata, object};
 use serde_json::{Value, json};
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::Step;
 use crate::kinds::network::claims::queue::{NameClaim, NameClaimQueue};

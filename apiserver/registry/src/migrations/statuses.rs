@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use manifests::kinds::GROUP;
-use manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
-use objects::status::StatusError;
-use objects::{keys, metadata};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{Step, edit, keys_of};

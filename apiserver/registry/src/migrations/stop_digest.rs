@@ -1,6 +1,6 @@
 //! Gives runs that release 0.5.0 has evicted their own digest back, unless their agent still needs the other.
 
-use manifests::kinds::GROUP;
+use stoa_manifests::kinds::GROUP;
 
 use super::{Step, edit, keys_of};
 use crate::eviction_migration::update;
@@ -21,10 +21,10 @@ pub(super) const STEP: Step = Step {
 
 #[cfg(test)]
 mod tests {
-    use manifests::data_version::DataVersion;
-    use manifests::kinds::TaskStatus;
-    use manifests::lifecycle::{self, migrations::STOP_DIGEST};
-    use objects::keys;
+    use stoa_manifests::data_version::DataVersion;
+    use stoa_manifests::kinds::TaskStatus;
+    use stoa_manifests::lifecycle::{self, migrations::STOP_DIGEST};
+    use stoa_objects::keys;
     use serde_json::{Value, json};
 
     use super::*;

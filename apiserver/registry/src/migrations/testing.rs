@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::user::User;
-use objects::{keys, metadata, object};
+use stoa_objects::user::User;
+use stoa_objects::{keys, metadata, object};
 use serde_json::Value;
-use store::{MemoryStore, StoreView};
+use stoa_store::{MemoryStore, StoreView};
 
 use super::Step;
 use crate::authorize::Authorizer;

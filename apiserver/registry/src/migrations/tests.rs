@@ -1,7 +1,7 @@
 //! When the data version rises, and which steps a cluster needs.
 
-use manifests::data_version::DataVersion;
-use objects::keys;
+use stoa_manifests::data_version::DataVersion;
+use stoa_objects::keys;
 use serde_json::json;
 
 use super::testing::TestStore;

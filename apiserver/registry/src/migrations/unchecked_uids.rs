@@ -5,9 +5,9 @@
 //! sets the same value would change nothing.
 
 use bytes::Bytes;
-use manifests::kinds::namespace_uid::UID_ANNOTATION;
-use objects::metadata;
-use objects::status::StatusError;
+use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
+use stoa_objects::metadata;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::{Step, keys_of};
@@ -51,7 +51,7 @@ fn migrate(
 
 #[cfg(test)]
 mod tests {
-    use objects::keys;
+    use stoa_objects::keys;
     use serde_json::json;
 
     use super::*;

@@ -3,12 +3,12 @@
 //! Kubernetes' NodeRestriction.
 
 use k8s_openapi::api::core::v1::Event;
-use manifests::kinds::agent::ignored_label_warning;
-use manifests::kinds::{Agent, AgentSpec, TaskSpec, VOLUME_FINALIZER, VolumeObject};
-use objects::metadata;
-use objects::registry::ResourceOrigin;
-use objects::status::{StatusCause, StatusError};
-use objects::user::AGENTS;
+use stoa_manifests::kinds::agent::ignored_label_warning;
+use stoa_manifests::kinds::{Agent, AgentSpec, TaskSpec, VOLUME_FINALIZER, VolumeObject};
+use stoa_objects::metadata;
+use stoa_objects::registry::ResourceOrigin;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::user::AGENTS;
 use serde_json::{Map, Value};
 
 use crate::field::{Field, field};

@@ -1,20 +1,20 @@
 //! Warns of Stoa's annotations in places where nothing reads them, and of a preemption cost that is ignored.
 
-use manifests::dependency::RequiredEnd;
-use manifests::kinds::gpu::GpuSelector;
-use manifests::kinds::namespace_uid::UID_ANNOTATION;
-use manifests::kinds::pool::POOLS_ANNOTATION;
-use manifests::kinds::submission::{SealedVariables, Submission};
-use manifests::kinds::submitter::RUN_AS_ANNOTATION;
-use manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
-use manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
-use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
-use manifests::workload::{
+use stoa_manifests::dependency::RequiredEnd;
+use stoa_manifests::kinds::gpu::GpuSelector;
+use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
+use stoa_manifests::kinds::submission::{SealedVariables, Submission};
+use stoa_manifests::kinds::submitter::RUN_AS_ANNOTATION;
+use stoa_manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
+use stoa_manifests::kinds::{GROUP, PREEMPTION_COST_ANNOTATION, PodGang, PodSettings};
+use stoa_manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
+use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, INDEXES_ANNOTATION, JobCancellation,
     PEERS_ANNOTATION, RERUN_ANNOTATION, RERUN_INDEXES_ANNOTATION,
 };
-use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
-use objects::status::StatusError;
+use stoa_objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use crate::admission::guards::EXEMPT_ANNOTATION;
@@ -52,7 +52,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         | AFTER_EACH_UIDS_ANNOTATION
         | SealedVariables::ANNOTATION
         | JobCancellation::ANNOTATION => &["Job"],
-        cron::START_ANNOTATION | cron::RUNS_ANNOTATION => &["CronJob"],
+        stoa_cron::START_ANNOTATION | stoa_cron::RUNS_ANNOTATION => &["CronJob"],
         POOLS_ANNOTATION | UID_ANNOTATION | RUN_AS_ANNOTATION | URI_HOSTS_ANNOTATION => {
             &["Namespace"]
         }

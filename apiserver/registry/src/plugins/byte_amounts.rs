@@ -1,10 +1,10 @@
 //! Warnings about amounts of bytes that are valid but probably mistakes, such as `memory: 512m`,
 //! which is half a byte. That about fractions is Kubernetes' (`pkg/api/pod/warnings.go`).
 
-use manifests::kinds::GROUP;
-use manifests::resources::{DISK, MEM, Milli, canonical};
-use manifests::storage::STORAGE;
-use objects::status::StatusError;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::resources::{DISK, MEM, Milli, canonical};
+use stoa_manifests::storage::STORAGE;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use crate::plugins::AdmissionAttributes;
@@ -54,7 +54,7 @@ pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusEr
         let SuspiciousAmount { path, text, .. } = finding;
         format!("{field}{path}: fractional byte value {text:?} is invalid, must be an integer")
     }));
-    // `manifests::validate::warnings` covers the resource lists of tasks.
+    // `stoa_manifests::validate::warnings` covers the resource lists of tasks.
     let is_task = request.write.resource.group == GROUP;
     let small = found.iter().find(|finding| {
         finding.amount.ceil() < PLAUSIBLE_BYTES_MIN

@@ -1,9 +1,9 @@
 //! Keeps Stoa's own kinds from getting around a policy, a webhook or a quota that was written for
 //! Kubernetes' kinds.
 
-use manifests::kinds::GROUP;
-use objects::status::StatusError;
-use objects::{keys, partial};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, partial};
 use serde_json::Value;
 
 use crate::admission::guards::{self, Counterparts, EXEMPT_ANNOTATION, OwnWrite};

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Agent, GROUP, ReservationSpec, ResourcePoolSpec};
-use manifests::resources::{PIDS, canonical};
-use manifests::validate::attribute_topology_keys;
-use objects::status::StatusError;
-use objects::{keys, partial};
+use stoa_manifests::kinds::{Agent, GROUP, ReservationSpec, ResourcePoolSpec};
+use stoa_manifests::resources::{PIDS, canonical};
+use stoa_manifests::validate::attribute_topology_keys;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, partial};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -47,7 +47,7 @@ pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusEr
     }
     request
         .warnings
-        .extend(manifests::validate::warnings(&resource.kind, object));
+        .extend(stoa_manifests::validate::warnings(&resource.kind, object));
     if !request.context.user.is_system() {
         let dangling = warnings(request.staged, request.context, &resource.kind, object);
         request.warnings.extend(dangling);

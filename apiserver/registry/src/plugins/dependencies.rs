@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
-use manifests::kinds::{Task, TaskGroup, TaskGroupSpec, TaskSpec};
-use manifests::lifecycle;
-use manifests::validate::job_dependency_errors;
-use objects::status::{StatusCause, StatusError};
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
+use stoa_manifests::kinds::{Task, TaskGroup, TaskGroupSpec, TaskSpec};
+use stoa_manifests::lifecycle;
+use stoa_manifests::validate::job_dependency_errors;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -203,7 +203,7 @@ fn job_causes(job: &Value, parents: &[Dependency]) -> Vec<StatusCause> {
     let manager = job["spec"]["managedBy"].as_str();
     let own = [
         "kubernetes.io/job-controller",
-        manifests::workload::ARRAY_MANAGER,
+        stoa_manifests::workload::ARRAY_MANAGER,
     ];
     if manager.is_some_and(|manager| !own.contains(&manager))
         && parents.iter().any(|dependency| !dependency.is_optional)

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use objects::status::{GroupResource, StatusError};
-use objects::user::RequestAttributes;
-use objects::{keys, partial};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::user::RequestAttributes;
+use stoa_objects::{keys, partial};
 use serde_json::Value;
 
 use crate::authorize::is_superuser;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use manifests::codec;
-use manifests::kinds::{Agent, Constraint, Framework, GROUP, ResourcePool, TaskSpec};
-use manifests::resources::{PORTS, ResourceList, ResourceShortfall, Resources, canonical};
-use objects::status::StatusCause;
-use objects::{keys, object};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Agent, Constraint, Framework, GROUP, ResourcePool, TaskSpec};
+use stoa_manifests::resources::{PORTS, ResourceList, ResourceShortfall, Resources, canonical};
+use stoa_objects::status::StatusCause;
+use stoa_objects::{keys, object};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -142,7 +142,7 @@ fn over_limits(staged: &StagedTxn, namespace: &str, request: &UpdatedRequest) ->
         let named = limits.iter().map(|(name, _)| canonical(name));
         for resource in named.filter(|name| *name != PORTS) {
             if request.resources.get(resource) > max.get(resource) {
-                let limit = manifests::resources::amount_text(resource, max.get(resource));
+                let limit = stoa_manifests::resources::amount_text(resource, max.get(resource));
                 let text = format!(
                     "pool {name} is limited to {limit} {resource}: request less, {RECREATE_HINT}"
                 );

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use manifests::kinds::{Framework, GROUP};
-use objects::status::StatusError;
+use stoa_manifests::kinds::{Framework, GROUP};
+use stoa_objects::status::StatusError;
 
 use crate::field::field;
 use crate::plugins::AdmissionAttributes;

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::{GROUP, TaskSpec, VERSION};
-use manifests::ports;
-use objects::user::RequestAttributes;
+use stoa_manifests::kinds::{GROUP, TaskSpec, VERSION};
+use stoa_manifests::ports;
+use stoa_objects::user::RequestAttributes;
 
 use crate::kinds::task::pod_security::{BASELINE_CAPABILITIES, PREFIX};
 use crate::kinds::task::process;

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::codec;
-use manifests::kinds::{Task, TaskSpec};
-use manifests::resources::{Milli, canonical, kubernetes_name};
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Task, TaskSpec};
+use stoa_manifests::resources::{Milli, canonical, kubernetes_name};
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use crate::admission::limits::{self, Amounts, LimitItem};

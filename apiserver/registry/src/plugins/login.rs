@@ -4,9 +4,9 @@
 //! records when a login was issued and for which account, so that a Revocation or the deletion of
 //! the account invalidates it.
 
-use objects::status::StatusError;
-use objects::user::RequestAttributes;
-use objects::{keys, metadata};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::RequestAttributes;
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use crate::kinds::secret::SecretFields;

@@ -3,11 +3,11 @@
 
 use std::slice;
 
-use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
-use objects::registry::definition::fields::{Crd, CrdNames, CrdSpec, CrdStatus};
-use objects::registry::{ResourceOrigin, ResourceRegistry};
-use objects::status::StatusError;
-use objects::{keys, metadata, object, partial};
+use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
+use stoa_objects::registry::definition::fields::{Crd, CrdNames, CrdSpec, CrdStatus};
+use stoa_objects::registry::{ResourceOrigin, ResourceRegistry};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object, partial};
 use serde_json::json;
 
 use crate::admission::limits;

@@ -1,9 +1,9 @@
 //! Admission of `spec.mesos.parent`. A task can change the files that the other tasks of its
 //! executor run, so joining an executor needs the permission that starting it needed.
 
-use manifests::kinds::GROUP;
-use objects::status::{StatusCause, StatusError};
-use objects::{keys, metadata};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS};

@@ -8,10 +8,10 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, ServiceAccount, Volume, VolumeMount};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
-use manifests::kinds::TaskSpec;
-use manifests::{codec, sizes};
-use objects::keys;
-use objects::status::StatusError;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_manifests::{codec, sizes};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! The status of a ValidatingAdmissionPolicy.
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use serde_json::json;
 
 use crate::admission::type_checking;

@@ -6,12 +6,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::codec;
-use manifests::kinds::agent_group::is_borrowed;
-use manifests::kinds::{AgentSpec, GROUP, Quota, ResourcePoolSpec};
-use manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
-use objects::status::{StatusCause, StatusError};
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::agent_group::is_borrowed;
+use stoa_manifests::kinds::{AgentSpec, GROUP, Quota, ResourcePoolSpec};
+use stoa_manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::json;
 

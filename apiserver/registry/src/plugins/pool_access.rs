@@ -6,15 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use manifests::codec;
-use manifests::kinds::pool::POOLS_ANNOTATION;
-use manifests::kinds::{
+use stoa_manifests::codec;
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
+use stoa_manifests::kinds::{
     FrameworkSpec, GROUP, ReservationSpec, ResourcePoolSpec, VERSION, VolumeSpec,
 };
-use manifests::names;
-use objects::status::{StatusCause, StatusError};
-use objects::user::RequestAttributes;
-use objects::{keys, metadata};
+use stoa_manifests::names;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::user::RequestAttributes;
+use stoa_objects::{keys, metadata};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

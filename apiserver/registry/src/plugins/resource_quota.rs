@@ -1,8 +1,8 @@
 //! Charges writes to the ResourceQuotas of their namespace.
 
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::{GROUP, Task};
-use objects::status::{StatusCause, StatusError};
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::json;
 
 use crate::admission::quota::displacement::{NewWork, NewWorkClass};

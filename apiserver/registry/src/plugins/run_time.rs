@@ -3,14 +3,14 @@
 //! surprise.
 
 use k8s_openapi::api::core::v1::Pod;
-use manifests::codec;
-use manifests::duration::Span;
-use manifests::kinds::pool::DEFAULT_POOL;
-use manifests::kinds::{
+use stoa_manifests::codec;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::pool::DEFAULT_POOL;
+use stoa_manifests::kinds::{
     Framework, GROUP, GroupMember, ResourcePool, RunTime, Task, TaskGroup, TaskGroupSpec, TaskSpec,
 };
-use objects::keys;
-use objects::status::{StatusCause, StatusError};
+use stoa_objects::keys;
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use crate::field::field;

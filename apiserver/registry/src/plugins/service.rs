@@ -7,18 +7,18 @@ pub(crate) mod permissions;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Endpoints, Namespace, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use manifests::ingress::IngressSettings;
-use manifests::kinds::GROUP;
-use manifests::kinds::ingress_parameters::{
+use stoa_manifests::ingress::IngressSettings;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::ingress_parameters::{
     DEFAULT_PARAMETERS, IngressParameters, parameters_name,
 };
-use manifests::kinds::tenant::is_tenant;
-use manifests::wire::{
+use stoa_manifests::kinds::tenant::is_tenant;
+use stoa_manifests::wire::{
     BUILTIN_INGRESS_CONTROLLER, CLASS_ALIAS_ANNOTATION, NO_DEFAULT_CERTIFICATE, class_alias,
     hosts_without_secret, ingress_class, ingress_hosts, is_builtin_ingress,
 };
-use objects::status::StatusError;
-use objects::{keys, object};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
 
 use crate::draft::decode;
 use crate::kinds::network::claims::shared_names::host_owner;
@@ -134,7 +134,7 @@ pub(crate) fn check_hosts(request: &mut AdmissionAttributes<'_>) -> Result<(), S
 pub(crate) fn warn_of_ignored_settings(
     request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
-    let ingress = manifests::codec::from_value::<Ingress>(&request.object).ok();
+    let ingress = stoa_manifests::codec::from_value::<Ingress>(&request.object).ok();
     let Some(ingress) = ingress.filter(is_builtin_ingress) else {
         return Ok(());
     };

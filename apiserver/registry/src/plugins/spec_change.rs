@@ -2,11 +2,11 @@
 //! so that its agent and the controllers see when it must be replaced. A change that no agent could
 //! run is rejected.
 
-use manifests::codec;
-use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
-use manifests::lifecycle::{self, TaskState};
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
+use stoa_manifests::lifecycle::{self, TaskState};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::feasibility::{self, UpdatedRequest};

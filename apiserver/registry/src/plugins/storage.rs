@@ -4,11 +4,11 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use manifests::kinds::VolumeSpec;
-use manifests::resources::Milli;
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
-use objects::status::StatusError;
-use objects::{keys, object};
+use stoa_manifests::kinds::VolumeSpec;
+use stoa_manifests::resources::Milli;
+use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
 
 use crate::admission::limits;
 use crate::admission::quota::measure::volume_size;

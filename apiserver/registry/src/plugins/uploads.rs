@@ -1,12 +1,12 @@
 //! Admits work that names Uploads. Whoever decides what a task runs can make it print its files, so only
 //! their sender and administrators may, as with variables.
 
-use manifests::codec;
-use manifests::kinds::TaskSpec;
-use manifests::kinds::submission::Submission;
-use manifests::kinds::upload::{Upload, UploadContent, UploadStatus};
-use manifests::workload::{ARRAY_MANAGER, IndexSet};
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::upload::{Upload, UploadContent, UploadStatus};
+use stoa_manifests::workload::{ARRAY_MANAGER, IndexSet};
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::{AdmissionAttributes, submitter, variables};

@@ -1,8 +1,8 @@
 //! Guards a submitter's variables. Whoever decides what a task runs can make it print them, so only
 //! their user and administrators may.
 
-use manifests::kinds::TaskSpec;
-use objects::status::StatusError;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_objects::status::StatusError;
 
 use super::host_permissions::{self, AGENT_USERS};
 use super::{AdmissionAttributes, submitter};

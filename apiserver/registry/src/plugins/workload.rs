@@ -11,14 +11,14 @@ use bytes::Bytes;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use manifests::codec;
-use manifests::kinds::Author;
-use manifests::storage::STATEFUL_SET_ANNOTATION;
-use manifests::workload::{RERUN_ANNOTATION, REVISION_LABEL};
-use objects::body::BodyMediaType;
-use objects::status::StatusError;
-use objects::user::User;
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::Author;
+use stoa_manifests::storage::STATEFUL_SET_ANNOTATION;
+use stoa_manifests::workload::{RERUN_ANNOTATION, REVISION_LABEL};
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -266,7 +266,7 @@ pub(crate) fn remove_author(staged: &mut StagedTxn, key: &Bytes) {
     // Most Pods need not be parsed.
     let is_pod = resource == ("", "pods")
         && staged.read_encoded(key).is_some_and(|pod| {
-            str::from_utf8(objects::object::stored_json(&pod))
+            str::from_utf8(stoa_objects::object::stored_json(&pod))
                 .is_ok_and(|json| json.contains("\"ephemeral\":"))
         });
     if (is_pod || resource == REVISIONS || template_path(resource.0, resource.1).is_some())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::selector::matches_json_labels;
+use stoa_manifests::selector::matches_json_labels;
 
 use super::parse::RbacRole;
 use super::rule::PolicyRule;
@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
     use crate::rbac::parse::RbacObject;
-    use objects::keys::ObjectKeyParts;
+    use stoa_objects::keys::ObjectKeyParts;
 
     fn role(name: &str, label: &str, aggregation_selectors: &str, resource: &str) -> RbacRole {
         let selectors: Vec<Value> = match aggregation_selectors {

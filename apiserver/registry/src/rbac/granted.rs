@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::derived::{Derive, KeyRevision, PartChange};
-use objects::{keys, object};
-use store::KvItem;
+use stoa_objects::derived::{Derive, KeyRevision, PartChange};
+use stoa_objects::{keys, object};
+use stoa_store::KvItem;
 
 use crate::rbac::parse::RbacObject;
 use crate::rbac::{GROUP, RbacIndex};
@@ -51,11 +51,11 @@ impl Derive for RbacIndex {
 
 #[cfg(test)]
 mod tests {
-    use objects::derived::Derived;
-    use objects::user::User;
+    use stoa_objects::derived::Derived;
+    use stoa_objects::user::User;
     use proptest::prelude::*;
     use serde_json::{Value, json};
-    use store::{MemoryStore, Txn, TxnOp};
+    use stoa_store::{MemoryStore, Txn, TxnOp};
 
     use super::*;
 

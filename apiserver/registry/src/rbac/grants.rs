@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::{HashMap, OrdMap};
-use objects::user::{RequestAttributes, User};
+use stoa_objects::user::{RequestAttributes, User};
 
 use super::aggregate;
 use super::parse::{RbacBinding, RbacObject, RbacRole, RbacSubject};
@@ -242,7 +242,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use objects::keys::ObjectKeyParts;
+    use stoa_objects::keys::ObjectKeyParts;
 
     fn object(plural: &str, namespace: Option<&str>, object: &Value) -> Arc<RbacObject> {
         let parts = ObjectKeyParts {

@@ -1,9 +1,9 @@
 //! Parses stored roles and bindings.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::codec;
-use objects::keys::ObjectKeyParts;
-use objects::metadata;
+use stoa_manifests::codec;
+use stoa_objects::keys::ObjectKeyParts;
+use stoa_objects::metadata;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 

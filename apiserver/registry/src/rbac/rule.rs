@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use manifests::codec;
-use objects::user::RequestAttributes;
+use stoa_manifests::codec;
+use stoa_objects::user::RequestAttributes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

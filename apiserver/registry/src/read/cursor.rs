@@ -4,9 +4,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::keys;
-use objects::selector::Selector;
-use store::{KvItem, StoreView};
+use stoa_objects::keys;
+use stoa_objects::selector::Selector;
+use stoa_store::{KvItem, StoreView};
 
 use super::{ListPage, ListRequest, ListRest, RemainingCount, continue_token, matches};
 use crate::vault::Vault;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use json_patch::{Patch, PatchOperation};
-use objects::object;
-use store::{KvItem, StoreView};
+use stoa_objects::object;
+use stoa_store::{KvItem, StoreView};
 
 use super::cursor::BATCH_BYTES;
 use crate::vault::Vault;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::status::StatusError;
-use objects::{metadata, object};
-use store::{KvItem, StoreLimits, Txn, TxnGuard, TxnOp};
+use stoa_objects::status::StatusError;
+use stoa_objects::{metadata, object};
+use stoa_store::{KvItem, StoreLimits, Txn, TxnGuard, TxnOp};
 
 use super::{OBJECT_BYTES_MAX, StagedTxn, StagedValue, TouchedKey};
 use crate::vault::Vault;

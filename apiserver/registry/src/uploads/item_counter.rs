@@ -1,6 +1,6 @@
 //! `ItemCounter`: checks and counts the items of an Upload, chunk by chunk.
 
-use manifests::kinds::upload::Upload;
+use stoa_manifests::kinds::upload::Upload;
 
 /// What is wrong with the item of this number.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
 
 use super::roots::RootKeys;

@@ -23,14 +23,14 @@ mod waiting;
 use std::sync::Arc;
 
 use bind::{AcceptedOffers, StoredOffer};
-use manifests::accept::{AcceptRefusal, RefusalCause};
-use manifests::codec;
-use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferPhase, OfferSpec, OfferStatus, Task};
-use manifests::lifecycle::TaskState;
-use objects::body::ParsedBody;
-use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
-use objects::{keys, metadata, object};
+use stoa_manifests::accept::{AcceptRefusal, RefusalCause};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferPhase, OfferSpec, OfferStatus, Task};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_objects::body::ParsedBody;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
 use self::mesos_origin::MesosOrigin;

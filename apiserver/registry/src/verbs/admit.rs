@@ -21,14 +21,14 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::kinds::agent_group::{AgentGroupSpec, AgentGroupStatus};
-use manifests::kinds::{
+use stoa_manifests::kinds::agent_group::{AgentGroupSpec, AgentGroupStatus};
+use stoa_manifests::kinds::{
     AgentSpec, AgentStatus, FrameworkSpec, FrameworkStatus, GROUP, ReservationSpec,
     ReservationStatus, ResourcePoolSpec, ResourcePoolStatus, TaskGroupSpec, TaskGroupStatus,
     TaskSpec, TaskStatus, VolumeSpec, VolumeStatus,
 };
-use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL, admission};
-use objects::status::{StatusCause, StatusError};
+use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL, admission};
+use stoa_objects::status::{StatusCause, StatusError};
 
 pub use self::dynamic::{connect, delete, subresource};
 use self::step::AdmittedWrites::{All, Create, Object};

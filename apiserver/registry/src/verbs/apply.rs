@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use objects::body::{BodyMediaType, ParsedBody};
-use objects::managed::apply::Applier;
-use objects::managed::managers::{ManagedFields, ManagerWrite};
-use objects::managed::versions::VersionConverter;
-use objects::managed::{conflict, validate};
-use objects::metadata;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
+use stoa_objects::body::{BodyMediaType, ParsedBody};
+use stoa_objects::managed::apply::Applier;
+use stoa_objects::managed::managers::{ManagedFields, ManagerWrite};
+use stoa_objects::managed::versions::VersionConverter;
+use stoa_objects::managed::{conflict, validate};
+use stoa_objects::metadata;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::versions::ManagerVersions;

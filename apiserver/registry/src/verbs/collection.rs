@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use objects::body::ParsedBody;
-use objects::keys;
-use objects::params::FieldValidation;
-use objects::registry::ResourceDescriptor;
-use objects::selector::Selector;
-use objects::status::StatusError;
+use stoa_objects::body::ParsedBody;
+use stoa_objects::keys;
+use stoa_objects::params::FieldValidation;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::{PlannedResult, ResultBody, delete, versions};
 use crate::read;

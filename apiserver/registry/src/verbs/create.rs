@@ -1,9 +1,9 @@
 //! POST: creates an object.
 
 use bytes::Bytes;
-use objects::registry::ResourceOrigin;
-use objects::status::{GroupResource, StatusCause, StatusError};
-use objects::{keys, metadata};
+use stoa_objects::registry::ResourceOrigin;
+use stoa_objects::status::{GroupResource, StatusCause, StatusError};
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, fields, pilot, pod_copy, size, validation, versions};

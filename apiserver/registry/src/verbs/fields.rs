@@ -2,13 +2,13 @@
 //! has done it already.
 
 use jiff::Timestamp;
-use objects::body::BodyMediaType;
-use objects::managed::apply::{Applier, same_except_managed_fields};
-use objects::managed::managers::{ManagedFields, ManagerWrite, is_reset};
-use objects::managed::versions::{VersionConverter, VersionedChanges};
-use objects::metadata;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::managed::apply::{Applier, same_except_managed_fields};
+use stoa_objects::managed::managers::{ManagedFields, ManagerWrite, is_reset};
+use stoa_objects::managed::versions::{VersionConverter, VersionedChanges};
+use stoa_objects::metadata;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::versions::ManagerVersions;

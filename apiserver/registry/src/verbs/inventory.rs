@@ -19,14 +19,14 @@ mod volumes;
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
-use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RestoreProgress};
-use manifests::kinds::{Agent, GROUP, Task};
-use manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
-use manifests::wire::{AgentInventory, KnownRun};
-use objects::body::ParsedBody;
-use objects::keys;
-use objects::params::FieldValidation;
-use objects::status::{GroupResource, StatusError};
+use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RestoreProgress};
+use stoa_manifests::kinds::{Agent, GROUP, Task};
+use stoa_manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
+use stoa_manifests::wire::{AgentInventory, KnownRun};
+use stoa_objects::body::ParsedBody;
+use stoa_objects::keys;
+use stoa_objects::params::FieldValidation;
+use stoa_objects::status::{GroupResource, StatusError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -184,7 +184,7 @@ impl InventoryPlan<'_, '_> {
     ) -> Option<K> {
         let uid = object.uid().unwrap_or_else(|| self.context.ids.uid());
         // Authors are recorded by uid, so a reported one must not be another workload's.
-        if manifests::names::dns_label(&uid).is_some()
+        if stoa_manifests::names::dns_label(&uid).is_some()
             || self.staged.exists(&keys::workload_author(&uid))
         {
             return None;

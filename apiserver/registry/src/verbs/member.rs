@@ -1,10 +1,10 @@
 //! Writes a Task from its entry in a TaskGroup. Only the controllers do this, in a transaction.
 
-use manifests::kinds::{GROUP, GroupMember, TaskGroup, group};
-use manifests::validate::validate;
-use objects::body::ParsedBody;
-use objects::status::{StatusCause, StatusError};
-use objects::{keys, metadata};
+use stoa_manifests::kinds::{GROUP, GroupMember, TaskGroup, group};
+use stoa_manifests::validate::validate;
+use stoa_objects::body::ParsedBody;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, update, validation, versions};
@@ -66,7 +66,7 @@ fn stored_entry(request: &AdmissionAttributes<'_>) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use objects::user::User;
+    use stoa_objects::user::User;
     use serde_json::json;
 
     use super::*;

@@ -2,12 +2,12 @@
 //! the three-way merge of `stoa apply`.
 
 use json_patch::PatchOperation;
-use manifests::codec;
-use manifests::value_budget::{self, FREE_VALUES, VALUES_MAX, ValueBudget};
-use objects::body::{BodyMediaType, ParsedBody};
-use objects::object::{DEPTH_MAX, depth};
-use objects::status::{StatusCause, StatusError};
-use objects::strategic::{self, three_way};
+use stoa_manifests::codec;
+use stoa_manifests::value_budget::{self, FREE_VALUES, VALUES_MAX, ValueBudget};
+use stoa_objects::body::{BodyMediaType, ParsedBody};
+use stoa_objects::object::{DEPTH_MAX, depth};
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::strategic::{self, three_way};
 use serde_json::{Map, Value};
 
 use super::{PlannedResult, create, task_status, update, validation, versions};

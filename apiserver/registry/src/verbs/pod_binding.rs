@@ -1,8 +1,8 @@
 //! The subresource `binding` of a Pod, with which another scheduler chooses its node.
 
 use k8s_openapi::api::core::v1::{Binding, Pod};
-use manifests::names;
-use objects::status::{GroupResource, StatusError};
+use stoa_manifests::names;
+use stoa_objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
 use super::{PlannedResult, admit, eviction, validation, versions};

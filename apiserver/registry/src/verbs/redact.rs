@@ -1,7 +1,7 @@
 //! Redacts a Secret's data from errors and warnings, wherever they come from: a schema, a patch, a
 //! policy, or a webhook that echoes its input.
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 use super::PlannedResult;
 use crate::kinds;

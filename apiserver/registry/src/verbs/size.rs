@@ -1,7 +1,7 @@
 //! Holds stored objects to the budget of values, so that none grows beyond it by patches or defaults.
 
-use manifests::value_budget::{TooManyValues, VALUES_MAX, count};
-use objects::status::StatusError;
+use stoa_manifests::value_budget::{TooManyValues, VALUES_MAX, count};
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use crate::write::WriteContext;

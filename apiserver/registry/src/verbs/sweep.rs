@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::registry::ResourceDescriptor;
-use objects::registry::crd_versions::CrdVersions;
-use objects::registry::definition::descriptors;
-use objects::status::StatusError;
-use objects::{keys, metadata, object};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::registry::crd_versions::CrdVersions;
+use stoa_objects::registry::definition::descriptors;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object};
 use serde_json::Value;
 
 use super::{PlannedResult, delete};

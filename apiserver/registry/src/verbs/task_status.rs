@@ -4,11 +4,11 @@
 //!
 //! It rejects nothing. If a step fails, the general path plans the write and reports the error.
 
-use manifests::kinds::{GROUP, Task, TaskSpec};
-use objects::body::{BodyMediaType, ParsedBody};
-use objects::metadata;
-use objects::object::{FieldNames, ObjectText};
-use objects::params::FieldValidation;
+use stoa_manifests::kinds::{GROUP, Task, TaskSpec};
+use stoa_objects::body::{BodyMediaType, ParsedBody};
+use stoa_objects::metadata;
+use stoa_objects::object::{FieldNames, ObjectText};
+use stoa_objects::params::FieldValidation;
 use serde_json::{Map, Value, json};
 
 use super::paired::pod::UNREAD_TASK_FIELDS;

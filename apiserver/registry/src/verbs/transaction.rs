@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use manifests::bundle::{
+use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
-use manifests::kinds::GROUP;
-use manifests::kinds::group::MEMBER_SUBRESOURCE;
-use manifests::value_budget::{BATCH_VALUES_MAX, ValueBudget};
-use objects::body::{BodyMediaType, ParsedBody};
-use objects::params::{FieldValidation, Params};
-use objects::registry::builtin::admission;
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::status::StatusError;
-use objects::user::{RequestAttributes, User};
-use objects::{keys, metadata};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::group::MEMBER_SUBRESOURCE;
+use stoa_manifests::value_budget::{BATCH_VALUES_MAX, ValueBudget};
+use stoa_objects::body::{BodyMediaType, ParsedBody};
+use stoa_objects::params::{FieldValidation, Params};
+use stoa_objects::registry::builtin::admission;
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, run as run_write};
@@ -67,7 +67,7 @@ pub fn decode(mut value: Value) -> Result<Transaction, StatusError> {
     let operations = value.get_mut("operations").and_then(Value::as_array_mut);
     let take_body = |operation: &mut Value| operation.get_mut("body").map(Value::take);
     let bodies: Vec<_> = operations.into_iter().flatten().map(take_body).collect();
-    let mut transaction: Transaction = objects::body::deserialize(&value, "a transaction")?;
+    let mut transaction: Transaction = stoa_objects::body::deserialize(&value, "a transaction")?;
     for (operation, body) in transaction.operations.iter_mut().zip(bodies) {
         operation.body = body.unwrap_or_default();
     }
@@ -137,7 +137,7 @@ fn with_default_name(mut target: TransactionTarget, body: &Value) -> Transaction
 }
 
 fn check_envelope(transaction: &Transaction) -> Result<(), StatusError> {
-    if transaction.api_version != manifests::kinds::API_VERSION || transaction.kind != "Transaction"
+    if transaction.api_version != stoa_manifests::kinds::API_VERSION || transaction.kind != "Transaction"
     {
         return Err(StatusError::bad_request(
             "the body must be a Transaction of stoa.dev/v1",

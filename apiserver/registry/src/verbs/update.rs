@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::body::BodyMediaType;
-use objects::metadata;
-use objects::status::{StatusCause, StatusError};
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::metadata;
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, create, delete, fields, size, validation, versions};

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::GROUP;
-use manifests::kinds::upload::Upload;
-use objects::{keys, object};
-use store::{Revision, StoreView};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::upload::Upload;
+use stoa_objects::{keys, object};
+use stoa_store::{Revision, StoreView};
 
 use crate::plugins::workload;
 use crate::staged_txn::StagedTxn;

@@ -1,9 +1,9 @@
 //! Keeps users from deleting an Upload under the work that needs it.
 
-use manifests::kinds::GROUP;
-use manifests::kinds::upload::Upload;
-use objects::user::User;
-use objects::{keys, metadata, object};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::upload::Upload;
+use stoa_objects::user::User;
+use stoa_objects::{keys, metadata, object};
 
 use crate::authorize::is_superuser;
 use crate::ended_work::has_finished;

@@ -4,13 +4,13 @@
 
 mod durations;
 
-use manifests::value_budget::PROBLEMS_MAX;
-use manifests::{schema, validate};
-use objects::body::{self, ParsedBody};
-use objects::params::FieldValidation;
-use objects::registry::{ResourceDescriptor, ResourceOrigin};
-use objects::status::{StatusCause, StatusError};
-use objects::{byte_fields, metadata};
+use stoa_manifests::value_budget::PROBLEMS_MAX;
+use stoa_manifests::{schema, validate};
+use stoa_objects::body::{self, ParsedBody};
+use stoa_objects::params::FieldValidation;
+use stoa_objects::registry::{ResourceDescriptor, ResourceOrigin};
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{byte_fields, metadata};
 use serde_json::{Map, Value};
 
 use crate::draft::DraftObject;
@@ -287,7 +287,7 @@ fn status_errors(
 }
 
 fn is_stoa_kind(resource: &ResourceDescriptor) -> bool {
-    resource.origin == ResourceOrigin::Definition && resource.group == manifests::kinds::GROUP
+    resource.origin == ResourceOrigin::Definition && resource.group == stoa_manifests::kinds::GROUP
 }
 
 /// True if the objects differ in more than metadata and, if it is a subresource, status.

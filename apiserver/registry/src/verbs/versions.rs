@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::managed::managers::ManagedFields;
-use objects::managed::versions::{VersionConverter, VersionSchema};
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
-use objects::{keys, metadata};
+use stoa_objects::managed::managers::ManagedFields;
+use stoa_objects::managed::versions::{VersionConverter, VersionSchema};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use crate::admission::versioned::convert_by_webhook;

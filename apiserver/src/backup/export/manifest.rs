@@ -1,17 +1,17 @@
 //! Turns a stored object into a manifest, by removing what the cluster has added.
 
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::csi::PROVISIONER_ANNOTATIONS;
-use manifests::dependency::{
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::csi::PROVISIONER_ANNOTATIONS;
+use stoa_manifests::dependency::{
     Dependency, DependencyState, RequiredEnd, WorkKind, annotation_entries,
 };
-use manifests::kinds::GROUP;
-use manifests::storage::{
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::storage::{
     BIND_COMPLETED_ANNOTATION, RESTORED_FROM_ANNOTATION, STATEFUL_SET_ANNOTATION,
 };
-use manifests::stored_bytes;
-use objects::metadata;
+use stoa_manifests::stored_bytes;
+use stoa_objects::metadata;
 use serde_json::Value;
 
 use super::{ExportedResource, elements};

@@ -3,7 +3,7 @@
 use super::*;
 
 fn yaml(text: &str) -> Value {
-    manifests::decode::parse_value(format!("---\n{{{text}}}").as_bytes()).unwrap()
+    stoa_manifests::decode::parse_value(format!("---\n{{{text}}}").as_bytes()).unwrap()
 }
 
 fn rows(table: &str) -> impl Iterator<Item = (ExportedResource<'_>, Value, &str)> {

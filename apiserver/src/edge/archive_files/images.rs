@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use manifests::codec;
-use manifests::wire::ArchivedImage;
+use stoa_manifests::codec;
+use stoa_manifests::wire::ArchivedImage;
 use uuid::Uuid;
 
 use super::{ArchivePolicy, ChunkFile, WantedArchive};

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kube::ResourceExt;
-use manifests::codec;
-use manifests::kinds::upload::{Upload, UploadChunk};
-use objects::status::StatusError;
-use registry::uploads::sha256;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::upload::{Upload, UploadChunk};
+use stoa_objects::status::StatusError;
+use stoa_registry::uploads::sha256;
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 

@@ -3,12 +3,12 @@
 //! they may contain objects of any kind.
 
 use bytes::Bytes;
-use manifests::bundle::{Transaction, TransactionResult};
-use manifests::codec;
-use objects::metadata;
-use objects::registry::ResourceRegistry;
-use objects::user::RequestAttributes;
-use registry::verbs::transaction::{self, OPERATIONS_MAX, TransactionPart};
+use stoa_manifests::bundle::{Transaction, TransactionResult};
+use stoa_manifests::codec;
+use stoa_objects::metadata;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::user::RequestAttributes;
+use stoa_registry::verbs::transaction::{self, OPERATIONS_MAX, TransactionPart};
 use serde_json::Value;
 
 use super::AuditRecord;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use jiff::Timestamp;
-use objects::status::StatusError;
-use objects::user::{RequestAttributes, User};
-use registry::authorize::Authorizer;
-use store::StoreView;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_registry::authorize::Authorizer;
+use stoa_store::StoreView;
 
 use super::{console_sessions, restored, token_auth};
 use crate::ambient;

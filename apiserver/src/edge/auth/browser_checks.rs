@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::request::Parts;
 use http::{HeaderValue, header};
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 /// How many of the console's cookies are tried. A browser has one for each port of the host.
 const COOKIES_MAX: usize = 32;

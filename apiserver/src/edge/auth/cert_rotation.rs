@@ -8,12 +8,12 @@ mod record;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::clock::Validity;
-use log_throttle::LogThrottle;
-use manifests::token::{JoinRole, JoinToken};
-use objects::keys;
-use objects::status::StatusError;
-use store::{Txn, TxnOp};
+use stoa_client::clock::Validity;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::token::{JoinRole, JoinToken};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_store::{Txn, TxnOp};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -334,7 +334,7 @@ impl CertRotator {
             ));
         }
         let taken = self.apply_stage(change, &own, now_s).await;
-        taken.map_err(|error| client::error_chain(&error))
+        taken.map_err(|error| stoa_client::error_chain(&error))
     }
 
     async fn apply_stage(

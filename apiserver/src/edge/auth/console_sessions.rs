@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderName;
 use http::request::Parts;
-use objects::status::StatusError;
-use objects::user::User;
-use registry::authorize;
-use store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::authorize;
+use stoa_store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::access_grant::{
     Authentication, Credential, HoldingSession, ReauthorizationState, RenewableCredential,

@@ -2,7 +2,7 @@
 //! this server might pick different ones.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 /// Checks the `Host` header by RFC 9112 §3.2: HTTP/1.1 requires it, and there may be only one.
 ///

@@ -6,13 +6,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, header};
 use jiff::Timestamp;
-use manifests::kinds::{Agent, GROUP};
-use manifests::token::{JoinRole, JoinToken};
-use objects::status::StatusError;
-use objects::{keys, metadata, object};
+use stoa_manifests::kinds::{Agent, GROUP};
+use stoa_manifests::token::{JoinRole, JoinToken};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata, object};
 use serde::Deserialize;
 use serde_json::json;
-use store::{Txn, TxnGuard, TxnOp, TxnOutcome};
+use stoa_store::{Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use crate::edge::context::ApiContext;
 use crate::edge::handlers::stoa_routes;

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::task::AtomicWaker;
 use http_body::{Body, Frame};
-use objects::keys;
-use objects::status::StatusError;
-use registry::rbac;
-use store::ChangeCursor;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_registry::rbac;
+use stoa_store::ChangeCursor;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::access_grant::{AccessGrant, AuthChanges, ReauthorizationState};
@@ -275,7 +275,7 @@ fn record_change(changed: &mut AuthChanges, key: &[u8]) {
     };
     match (parts.group, parts.plural) {
         (rbac::GROUP, _) => changed.rbac = true,
-        (manifests::kinds::GROUP, revoked::PLURAL) => changed.revoked = true,
+        (stoa_manifests::kinds::GROUP, revoked::PLURAL) => changed.revoked = true,
         ("", "serviceaccounts" | "secrets") => changed.tokens = true,
         ("", "pods") => changed.sessions = true,
         _ => {}

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use manifests::kinds::agent::AUTHENTICATION_FAILED;
-use manifests::kinds::{Agent, AgentPhase, GROUP};
-use objects::{keys, object};
+use stoa_manifests::kinds::agent::AUTHENTICATION_FAILED;
+use stoa_manifests::kinds::{Agent, AgentPhase, GROUP};
+use stoa_objects::{keys, object};
 
 use crate::ambient;
 use crate::edge::agent_conditions::{self, agent_key};
@@ -68,7 +68,7 @@ async fn report_agent(context: &ApiContext, agent: &Agent, refusal: &ClientRefus
     let known = conditions.find(|condition| condition.kind == AUTHENTICATION_FAILED);
     let since = known.and_then(|known| known.last_transition_time.as_ref());
     let name = agent.metadata.name.as_deref().unwrap_or_default();
-    if since.is_some_and(|since| health::is_from_the_future(since.0, ambient::now())) {
+    if since.is_some_and(|since| stoa_health::is_from_the_future(since.0, ambient::now())) {
         // `why` ignores it, as it is from a clock that was ahead. The next refusal sets it again.
         agent_conditions::write(context, name, AUTHENTICATION_FAILED, None).await;
     } else if known.and_then(|known| known.reason.as_deref()) != Some(reason) {

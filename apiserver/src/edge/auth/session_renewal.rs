@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::status::StatusError;
-use store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
+use stoa_objects::status::StatusError;
+use stoa_store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::cert_rotation::txn;
 use super::console_sessions::ended_session;

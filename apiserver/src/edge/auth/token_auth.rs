@@ -4,14 +4,14 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use client::clock::format_time;
-use objects::derived::Derived;
-use objects::status::StatusError;
-use objects::user::User;
-use objects::{metadata, object, partial, partial_structs};
-use registry::vault::Vault;
+use stoa_client::clock::format_time;
+use stoa_objects::derived::Derived;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_objects::{metadata, object, partial, partial_structs};
+use stoa_registry::vault::Vault;
 use serde_json::{Value, json};
-use store::StoreView;
+use stoa_store::StoreView;
 use tokio::time::Instant;
 
 use super::oidc::OidcVerifier;

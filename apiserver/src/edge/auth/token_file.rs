@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use objects::user::User;
+use stoa_objects::user::User;
 use tokio::time::Instant;
 
 use crate::authn::static_tokens::{StaticTokens, TokenFileError};

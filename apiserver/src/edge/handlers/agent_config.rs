@@ -17,25 +17,25 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use k8s_openapi::api::batch::v1::Job;
 use kube::core::PartialObjectMeta;
-use manifests::kinds::agent_group::is_borrowed;
-use manifests::kinds::submission::SealedVariables;
-use manifests::kinds::{Agent, GROUP, PilotSpec, TaskSpec};
-use manifests::references::TaskReferences;
-use manifests::wire::{
+use stoa_manifests::kinds::agent_group::is_borrowed;
+use stoa_manifests::kinds::submission::SealedVariables;
+use stoa_manifests::kinds::{Agent, GROUP, PilotSpec, TaskSpec};
+use stoa_manifests::references::TaskReferences;
+use stoa_manifests::wire::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, PILOT_SCRIPTS, TaskConfigResult,
     config_key,
 };
-use manifests::workload::JOB_NAME_LABEL;
-use objects::status::StatusError;
-use objects::user::User;
-use objects::{keys, metadata, object};
-use registry::authorize::{agent_name, is_superuser};
-use registry::task_fields::decode_spec;
-use registry::vault::Vault;
+use stoa_manifests::workload::JOB_NAME_LABEL;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_objects::{keys, metadata, object};
+use stoa_registry::authorize::{agent_name, is_superuser};
+use stoa_registry::task_fields::decode_spec;
+use stoa_registry::vault::Vault;
 use ring::digest::{Context as Hasher, SHA256};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::stoa_routes;
 use crate::edge::audit::AuditRecord;
@@ -152,7 +152,7 @@ impl ConfigResponseBuilder<'_> {
         let wanted = referenced_objects(&TaskReferences::from_spec(&spec));
         let mut labels: BTreeMap<String, String> = field_or_default(&metadata, "labels");
         if spec.pod.is_some() {
-            labels.remove(manifests::derived::NO_BACKUP_LABEL);
+            labels.remove(stoa_manifests::derived::NO_BACKUP_LABEL);
         }
         let annotations = field_or_default(&metadata, "annotations");
         let version = self.version(&requested.namespace, &wanted, &[&labels, &annotations]);
@@ -190,7 +190,7 @@ impl ConfigResponseBuilder<'_> {
             .get(&keys::object("batch", "jobs", Some(namespace), &pilot.job));
         let job = item.and_then(|item| object::decode_as::<Job>(&item.value));
         let job =
-            job.filter(|job| registry::plugins::pilot::has_admitted_submission(job, annotations));
+            job.filter(|job| stoa_registry::plugins::pilot::has_admitted_submission(job, annotations));
         let Some(submission) = job.and_then(|job| pilot::complete_submission(pilot, &job)) else {
             return;
         };
@@ -334,7 +334,7 @@ pub(super) fn config_data(plural: &str, object: &Value) -> ConfigData {
 /// A map in an object; empty if it is absent.
 fn field_or_default<T: DeserializeOwned + Default>(object: &Value, name: &str) -> T {
     match object.get(name) {
-        Some(found) => manifests::codec::from_value(found).unwrap_or_default(),
+        Some(found) => stoa_manifests::codec::from_value(found).unwrap_or_default(),
         None => T::default(),
     }
 }

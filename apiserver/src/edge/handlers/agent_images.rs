@@ -5,8 +5,8 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, Method, header};
-use manifests::kinds::GROUP;
-use objects::status::StatusError;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::status::StatusError;
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, exec};

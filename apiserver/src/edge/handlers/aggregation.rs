@@ -12,9 +12,9 @@ use futures::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use http_body_util::Full;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
-use objects::discovery::extensions::ExtensionVersion;
-use objects::status::StatusError;
-use objects::user::User;
+use stoa_objects::discovery::extensions::ExtensionVersion;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::kinds::{GROUP, VERSION};
-use manifests::wire::BackupReview;
-use objects::keys;
-use objects::status::{GroupResource, StatusError};
-use registry::read::ReadRevision;
+use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_manifests::wire::BackupReview;
+use stoa_objects::keys;
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_registry::read::ReadRevision;
 
 use super::resources::RequestInfo;
 use super::stoa_routes;

@@ -5,8 +5,8 @@ pub(crate) mod agents;
 use axum::extract::Request;
 use axum::response::Response;
 use jiff::Timestamp;
-use objects::metadata;
-use objects::status::{GroupResource, StatusError};
+use stoa_objects::metadata;
+use stoa_objects::status::{GroupResource, StatusError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

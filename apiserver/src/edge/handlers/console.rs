@@ -9,10 +9,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, header};
-use manifests::codec;
-use manifests::kinds::{GROUP, VERSION};
-use objects::status::{GroupResource, StatusError};
-use objects::user::RequestAttributes;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::user::RequestAttributes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

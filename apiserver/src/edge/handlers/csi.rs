@@ -6,15 +6,15 @@ use std::sync::{Mutex, PoisonError};
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::csi::{RESERVED_PREFIX, TOKENS_ATTRIBUTE};
-use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess, config_key};
-use objects::status::StatusError;
-use objects::user::User;
-use objects::{keys, object};
-use registry::authorize::{agent_name, is_superuser};
-use registry::staged_txn::StagedTxn;
-use registry::verbs::paired::attachment;
-use registry::write::WriteContext;
+use stoa_manifests::csi::{RESERVED_PREFIX, TOKENS_ATTRIBUTE};
+use stoa_manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess, config_key};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_objects::{keys, object};
+use stoa_registry::authorize::{agent_name, is_superuser};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::paired::attachment;
+use stoa_registry::write::WriteContext;
 
 use super::{agent_config, stoa_routes, token_request};
 use crate::ambient;

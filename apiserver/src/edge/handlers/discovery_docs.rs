@@ -4,9 +4,9 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
-use objects::discovery;
-use objects::discovery::extensions::ExtensionVersion;
-use objects::status::StatusError;
+use stoa_objects::discovery;
+use stoa_objects::discovery::extensions::ExtensionVersion;
+use stoa_objects::status::StatusError;
 use serde_json::json;
 
 use crate::edge::context::ApiContext;
@@ -55,7 +55,7 @@ pub(crate) fn groups(
         response::bytes(
             200,
             discovery::AGGREGATED_MEDIA_TYPE,
-            objects::order::to_json_line(&document),
+            stoa_objects::order::to_json_line(&document),
         )
     } else if shape == Representation::Discovery {
         let documents = context.documents();
@@ -131,7 +131,7 @@ pub(crate) async fn openapi_index(
 ) -> Result<Response, StatusError> {
     let documents = context.documents();
     let all = documents.openapi_v3.clone().await?;
-    let index = objects::openapi::index(&all).to_string();
+    let index = stoa_objects::openapi::index(&all).to_string();
     Ok(with_etag(JSON, index.into(), &documents.etag(), headers))
 }
 

@@ -1,11 +1,11 @@
 //! `gpus`: the cards of all agents. Every user may list them, so it does not say who has one.
 
 use axum::response::Response;
-use manifests::kinds::gpu::{GpuCard, ListedGpu};
-use manifests::kinds::{API_VERSION, Agent, AgentPhase, GROUP};
-use objects::status::StatusError;
-use objects::{keys, object};
-use registry::read::ReadRevision;
+use stoa_manifests::kinds::gpu::{GpuCard, ListedGpu};
+use stoa_manifests::kinds::{API_VERSION, Agent, AgentPhase, GROUP};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_registry::read::ReadRevision;
 use serde_json::json;
 
 use crate::edge::context::ApiContext;

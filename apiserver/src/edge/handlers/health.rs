@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use objects::keys;
-use objects::user::User;
+use stoa_objects::keys;
+use stoa_objects::user::User;
 use serde_json::json;
 
 use crate::edge::context::ApiContext;
@@ -233,7 +233,7 @@ async fn readiness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
     checks
 }
 
-fn from_store_check(check: store::StoreHealthCheck) -> HealthzCheck {
+fn from_store_check(check: stoa_store::StoreHealthCheck) -> HealthzCheck {
     HealthzCheck {
         name: check.name,
         failure: check.failure,

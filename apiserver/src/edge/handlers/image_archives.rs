@@ -4,10 +4,10 @@
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use manifests::kinds::GROUP;
-use manifests::wire::{ArchivedImage, ArchivedImageList};
-use objects::status::{GroupResource, StatusError};
-use store::TxnOp;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_store::TxnOp;
 use uuid::Uuid;
 
 use super::resources::RequestInfo;

@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::response::Response;
 use k8s_openapi::api::networking::v1::Ingress;
-use manifests::codec;
-use manifests::ingress::{BasicAuth, ClientCertificateAuth};
-use manifests::kinds::GROUP;
-use manifests::kinds::ingress_parameters::IngressParameters;
-use manifests::wire::{
+use stoa_manifests::codec;
+use stoa_manifests::ingress::{BasicAuth, ClientCertificateAuth};
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::ingress_parameters::IngressParameters;
+use stoa_manifests::wire::{
     INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse, config_key, is_builtin_ingress,
 };
-use objects::status::StatusError;
-use objects::user::User;
-use objects::{keys, object};
-use registry::authorize::{agent_name, is_superuser};
-use registry::vault::Vault;
-use store::StoreView;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_objects::{keys, object};
+use stoa_registry::authorize::{agent_name, is_superuser};
+use stoa_registry::vault::Vault;
+use stoa_store::StoreView;
 
 use super::{agent_config, stoa_routes};
 use crate::edge::audit::AuditRecord;

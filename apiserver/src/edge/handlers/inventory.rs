@@ -3,11 +3,11 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck};
-use objects::status::StatusError;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::inventory;
-use registry::write as writes;
+use stoa_manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck};
+use stoa_objects::status::StatusError;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::inventory;
+use stoa_registry::write as writes;
 
 use super::stoa_routes;
 use crate::ambient;

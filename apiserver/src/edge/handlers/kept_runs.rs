@@ -2,8 +2,8 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::wire::KeptRunsRequest;
-use objects::status::StatusError;
+use stoa_manifests::wire::KeptRunsRequest;
+use stoa_objects::status::StatusError;
 use tokio::task::spawn_blocking;
 
 use super::stoa_routes;

@@ -4,12 +4,12 @@
 use axum::extract::Request;
 use axum::response::Response;
 use kube::core::TypeMeta;
-use manifests::decode::{self, ManifestDocument};
-use manifests::value_budget::{VALUES_MAX, ValueBudget};
-use objects::partial;
-use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
-use registry::apply_order::{self, ApplyObject, ApplyResource};
+use stoa_manifests::decode::{self, ManifestDocument};
+use stoa_manifests::value_budget::{VALUES_MAX, ValueBudget};
+use stoa_objects::partial;
+use stoa_objects::registry::ResourceRegistry;
+use stoa_objects::status::StatusError;
+use stoa_registry::apply_order::{self, ApplyObject, ApplyResource};
 use serde_json::{Value, json};
 
 use crate::edge::context::ApiContext;
@@ -82,7 +82,7 @@ mod tests {
     fn objects_and_problems_have_their_lines() {
         let file = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\n\
                     apiVersion: stoa.dev/v1\nkind: ResourcePool\nmetadata: {name: b}\nspec: {wieght: 1}\n";
-        let registry = objects::served::initial();
+        let registry = stoa_objects::served::initial();
         let found = review(file.as_bytes(), &registry).unwrap();
         assert_eq!(found["order"], json!([0, 1]));
         assert_eq!(found["documents"][0]["object"]["metadata"]["name"], "a");

@@ -6,10 +6,10 @@ use std::sync::Weak;
 use axum::extract::Request;
 use axum::response::Response;
 use futures::future::BoxFuture;
-use manifests::wire::{MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse};
-use objects::status::StatusError;
-use objects::user::User;
-use registry::authorize::agent_name;
+use stoa_manifests::wire::{MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse};
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::authorize::agent_name;
 
 use super::stoa_routes;
 use crate::edge::context::ApiContext;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use axum::response::Response;
-use client::clock::Validity;
+use stoa_client::clock::Validity;
 use http::{HeaderMap, header};
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::ConstCounter;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use objects::{keys, object};
-use registry::staged_txn::StagedTxn;
-use registry::verbs::paired::node;
-use registry::write::WriteContext;
+use stoa_objects::{keys, object};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::paired::node;
+use stoa_registry::write::WriteContext;
 
 use crate::ambient;
 use crate::edge::context::ApiContext;

@@ -2,10 +2,10 @@
 
 use axum::response::Response;
 use http::{HeaderMap, Uri, header};
-use manifests::wire::{KUBELET_PAGES, PODS_PAGE};
-use objects::status::{GroupResource, StatusError};
-use objects::user::RequestAttributes;
-use objects::{keys, object};
+use stoa_manifests::wire::{KUBELET_PAGES, PODS_PAGE};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::user::RequestAttributes;
+use stoa_objects::{keys, object};
 use serde::Deserialize;
 use serde_json::json;
 

@@ -11,14 +11,14 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
-use manifests::kinds::{GROUP, VERSION};
-use manifests::resources::Resources;
-use objects::keys;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
-use objects::user::RequestAttributes;
-use store::StoreView;
+use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_manifests::resources::Resources;
+use stoa_objects::keys;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::RequestAttributes;
+use stoa_store::StoreView;
 use tokio::task::JoinHandle;
 
 use super::resources::RequestInfo;
@@ -85,7 +85,7 @@ fn parse_namespace(params: &Params) -> Result<Option<String>, StatusError> {
         ));
     }
     let namespace = namespace.filter(|name| !name.is_empty());
-    match namespace.and_then(manifests::names::dns_label) {
+    match namespace.and_then(stoa_manifests::names::dns_label) {
         Some(problem) => Err(StatusError::bad_request(format!("namespace: {problem}"))),
         None => Ok(namespace.map(str::to_owned)),
     }

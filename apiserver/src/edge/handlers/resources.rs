@@ -6,15 +6,15 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, header};
-use objects::body::RawBody;
-use objects::managed::field_manager;
-use objects::params::Params;
-use objects::registry::{ResourceDescriptor, ResourceOrigin};
-use objects::selector::field;
-use objects::status::{GroupResource, StatusError};
-use objects::user::{RequestAttributes, User};
-use objects::{discovery, keys};
-use registry::authorize::agent_name;
+use stoa_objects::body::RawBody;
+use stoa_objects::managed::field_manager;
+use stoa_objects::params::Params;
+use stoa_objects::registry::{ResourceDescriptor, ResourceOrigin};
+use stoa_objects::selector::field;
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_objects::{discovery, keys};
+use stoa_registry::authorize::agent_name;
 
 use super::{
     agent_images, aggregation, claim_transfer, exec, explanations, node_proxy, overview, reviews,

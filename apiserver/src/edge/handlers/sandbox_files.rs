@@ -8,8 +8,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use hyper::body::Incoming;
-use objects::params::Params;
-use objects::status::{GroupResource, StatusError};
+use stoa_objects::params::Params;
+use stoa_objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
 use super::resources::RequestInfo;

@@ -2,16 +2,16 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use client::pipe::FRAMED_MEDIA_TYPE;
+use stoa_client::pipe::FRAMED_MEDIA_TYPE;
 use http::header::{CONTENT_TYPE, HeaderValue};
-use manifests::kinds::run_table::RunSource;
-use manifests::wire::{ContainerLogTail, LogTail};
-use objects::metadata;
-use objects::params::Params;
-use objects::status::StatusError;
-use registry::staged_txn::StagedTxn;
-use registry::task_fields::is_pod_task;
-use registry::write::WriteContext;
+use stoa_manifests::kinds::run_table::RunSource;
+use stoa_manifests::wire::{ContainerLogTail, LogTail};
+use stoa_objects::metadata;
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::task_fields::is_pod_task;
+use stoa_registry::write::WriteContext;
 use serde_json::Value;
 
 use super::resources::RequestInfo;

@@ -1,9 +1,9 @@
 //! `GET .../frameworks/NAME/scores`: where the allocator would allow and prefer the framework's pending tasks.
 
 use axum::response::Response;
-use manifests::kinds::{GROUP, VERSION};
-use objects::keys;
-use objects::status::{GroupResource, StatusError};
+use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_objects::keys;
+use stoa_objects::status::{GroupResource, StatusError};
 
 use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;

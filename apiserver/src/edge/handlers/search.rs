@@ -5,16 +5,16 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use manifests::kinds::API_VERSION;
-use objects::keys;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
-use objects::user::{RequestAttributes, User};
-use registry::authorize::Authorizer;
-use registry::read::ReadRevision;
+use stoa_manifests::kinds::API_VERSION;
+use stoa_objects::keys;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_registry::authorize::Authorizer;
+use stoa_registry::read::ReadRevision;
 use serde::Serialize;
-use store::StoreView;
+use stoa_store::StoreView;
 use tokio::task::spawn_blocking;
 
 use super::resources::RequestInfo;

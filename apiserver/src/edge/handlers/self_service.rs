@@ -3,15 +3,15 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::kinds::{API_VERSION, GROUP};
-use objects::keys;
-use objects::status::{self, GroupResource, StatusError};
-use objects::user::{RequestAttributes, User};
-use registry::authorize::Authorizer;
-use registry::rbac::PolicyRule;
-use registry::read::ReadRevision;
+use stoa_manifests::kinds::{API_VERSION, GROUP};
+use stoa_objects::keys;
+use stoa_objects::status::{self, GroupResource, StatusError};
+use stoa_objects::user::{RequestAttributes, User};
+use stoa_registry::authorize::Authorizer;
+use stoa_registry::rbac::PolicyRule;
+use stoa_registry::read::ReadRevision;
 use serde_json::json;
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::console::attributes;
 use super::resources::RequestInfo;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures::future::join_all;
-use manifests::client_load::{ServerLoad, ServerLoadList};
-use manifests::codec;
-use objects::status::StatusError;
-use registry::admission::quota::stored_bytes;
-use store::RaftMember;
+use stoa_manifests::client_load::{ServerLoad, ServerLoadList};
+use stoa_manifests::codec;
+use stoa_objects::status::StatusError;
+use stoa_registry::admission::quota::stored_bytes;
+use stoa_store::RaftMember;
 
 use super::process_stats;
 use super::resources::RequestInfo;

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use futures::stream;
 use http::{HeaderName, HeaderValue, Method};
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 use crate::backup::STALE_QUERY;
 use crate::edge::context::ApiContext;

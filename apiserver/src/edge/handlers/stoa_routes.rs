@@ -7,13 +7,13 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::response::Response;
 use http::header;
-use manifests::codec;
-use manifests::kinds::GROUP;
-use manifests::value_budget::BATCH_VALUES_MAX;
-use objects::body::{BodyMediaType, RawBody};
-use objects::managed::field_manager;
-use objects::registry::ResourceDescriptor;
-use objects::status::{GroupResource, StatusError};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::value_budget::BATCH_VALUES_MAX;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::managed::field_manager;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{GroupResource, StatusError};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -89,7 +89,7 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
         None => path.resource == *route,
     };
     let is_ours = path.group == GROUP
-        && path.version == manifests::kinds::VERSION
+        && path.version == stoa_manifests::kinds::VERSION
         && CLUSTER_ROUTES.iter().any(is_at);
     is_ours
         || agent_proxy::subresource(path).is_some()
@@ -331,7 +331,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     if media != BodyMediaType::Json {
         return Err(StatusError::unsupported_media(&["application/json"]));
     }
-    objects::body::check_values(&bytes, BATCH_VALUES_MAX)?;
+    stoa_objects::body::check_values(&bytes, BATCH_VALUES_MAX)?;
     let wrong = |error| StatusError::bad_request(format!("cannot parse the request body: {error}"));
     codec::from_slice(&bytes).map_err(wrong)
 }

@@ -2,11 +2,11 @@
 
 use axum::response::Response;
 use jiff::Timestamp;
-use manifests::wire::{AgentUsage, ResourceUsageSample, TaskUsage};
-use objects::registry::builtin::pod::{METRICS_GROUP, METRICS_VERSION};
-use objects::selector::Selector;
-use objects::status::{GroupResource, StatusError};
-use objects::{keys, metadata, object};
+use stoa_manifests::wire::{AgentUsage, ResourceUsageSample, TaskUsage};
+use stoa_objects::registry::builtin::pod::{METRICS_GROUP, METRICS_VERSION};
+use stoa_objects::selector::Selector;
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
 use super::exec::usage;
@@ -116,7 +116,7 @@ fn quantities(sample: ResourceUsageSample) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use manifests::wire::CpuAverage;
+    use stoa_manifests::wire::CpuAverage;
 
     use super::*;
 

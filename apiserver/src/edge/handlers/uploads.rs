@@ -9,21 +9,21 @@ use axum::extract::Request;
 use axum::response::Response;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use manifests::kinds::upload::{
+use stoa_manifests::kinds::upload::{
     Upload, UploadChunk, UploadContent, UploadResponse, UploadSpec, UploadStatus,
 };
-use manifests::kinds::{GROUP, Task, VERSION};
-use objects::selector::Selector;
-use objects::status::{GroupResource, StatusError};
-use objects::{keys, object};
-use registry::authorize::agent_name;
-use registry::read::ReadRevision;
-use registry::staged_txn::StagedTxn;
-use registry::uploads::item_counter::{InvalidItem, ItemCounter};
-use registry::uploads::{self, PLURAL};
-use registry::verbs::upload_collection::CollectionCause;
-use registry::write::WriteContext;
-use store::StoreView;
+use stoa_manifests::kinds::{GROUP, Task, VERSION};
+use stoa_objects::selector::Selector;
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::{keys, object};
+use stoa_registry::authorize::agent_name;
+use stoa_registry::read::ReadRevision;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::uploads::item_counter::{InvalidItem, ItemCounter};
+use stoa_registry::uploads::{self, PLURAL};
+use stoa_registry::verbs::upload_collection::CollectionCause;
+use stoa_registry::write::WriteContext;
+use stoa_store::StoreView;
 use tokio::task::spawn_blocking;
 
 use super::resources::RequestInfo;

@@ -5,11 +5,11 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
-use manifests::duration::parse_time;
-use manifests::kinds::GROUP;
-use objects::params::Params;
-use objects::status::{GroupResource, StatusError};
-use usage_history::{UsageKind, UsageQuery, UsageScope};
+use stoa_manifests::duration::parse_time;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::params::Params;
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_usage_history::{UsageKind, UsageQuery, UsageScope};
 
 use super::resources::RequestInfo;
 use crate::ambient;

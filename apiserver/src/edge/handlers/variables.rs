@@ -3,10 +3,10 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::codec;
-use manifests::wire::SealRequest;
-use objects::status::StatusError;
-use objects::user::User;
+use stoa_manifests::codec;
+use stoa_manifests::wire::SealRequest;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use objects::registry::{ColumnSource, ResourceDescriptor};
-use objects::status::StatusError;
-use registry::read::{self, ReadRevision};
-use store::{Revision, StoreView};
+use stoa_objects::registry::{ColumnSource, ResourceDescriptor};
+use stoa_objects::status::StatusError;
+use stoa_registry::read::{self, ReadRevision};
+use stoa_store::{Revision, StoreView};
 use tokio::time::Instant;
 
 use super::resources::RequestInfo;

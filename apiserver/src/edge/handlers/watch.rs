@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::selector::Selector;
-use objects::status::StatusError;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::selector::Selector;
+use stoa_objects::status::StatusError;
 use tokio::time::Instant;
 
 use crate::ambient;

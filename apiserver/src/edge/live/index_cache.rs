@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
-use objects::keys;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
-use store::{KvItem, ReplicatedStore, Revision, StoreView};
+use stoa_objects::keys;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
+use stoa_store::{KvItem, ReplicatedStore, Revision, StoreView};
 use tokio::runtime::Handle;
 
 use crate::edge::context::ApiContext;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use objects::registry::ResourceDescriptor;
+use stoa_objects::registry::ResourceDescriptor;
 
 use crate::hub::{Event, HubSubscription, WatchFilter, WatchHub};
 use crate::object_index::ChangedKeys;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use manifests::kinds::GROUP;
-use objects::params::Params;
-use objects::status::StatusError;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
 
 use super::SharedIndex;
 use crate::authn::session::SessionStage;

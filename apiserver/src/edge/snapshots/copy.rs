@@ -67,10 +67,10 @@ pub(super) async fn run(
                 }
                 Err(error) => {
                     tracing::warn!(
-                        error = client::error_chain(&error),
+                        error = stoa_client::error_chain(&error),
                         "cannot copy a snapshot"
                     );
-                    progress.record_failure(client::error_chain(&error));
+                    progress.record_failure(stoa_client::error_chain(&error));
                 }
             }
         }

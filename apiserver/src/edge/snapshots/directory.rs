@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use store::backup::Backup;
+use stoa_store::backup::Backup;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -201,7 +201,7 @@ fn write(
 /// Returns the file's length.
 fn verify(path: &Path) -> Result<u64, SnapshotError> {
     let mut step = Instant::now();
-    let (summary, _) = store::backup::scan(path, |_| throttle(&mut step))?;
+    let (summary, _) = stoa_store::backup::scan(path, |_| throttle(&mut step))?;
     Ok(summary.bytes)
 }
 

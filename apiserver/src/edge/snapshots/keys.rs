@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use manifests::codec;
+use stoa_manifests::codec;
 use ring::rand::SystemRandom;
-use store::{KvItem, Txn, TxnOp, TxnOutcome};
+use stoa_store::{KvItem, Txn, TxnOp, TxnOutcome};
 
 use crate::backup::SnapshotError;
 use crate::backup::key::{BackupKey, ClusterKeys};

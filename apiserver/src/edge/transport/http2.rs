@@ -31,10 +31,10 @@ use timers::{ConnectionActivity, ConnectionTimers, TimerAction};
 use upload::upload;
 use wakers::{ReadyList, StreamWaker};
 
-use http2::frame::Http2ErrorCode;
-use http2::request::Http2RequestHead;
-use http2::session::{Event, Http2Session};
-use http2::streams::Http2StreamMap;
+use stoa_http2::frame::Http2ErrorCode;
+use stoa_http2::request::Http2RequestHead;
+use stoa_http2::session::{Event, Http2Session};
+use stoa_http2::streams::Http2StreamMap;
 pub(crate) use timers::ConnectionTimeouts;
 
 use crate::edge::pipeline::{ApiHandler, RequestOrigin};

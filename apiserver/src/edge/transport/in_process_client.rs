@@ -10,7 +10,7 @@ use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Request;
-use objects::user::User;
+use stoa_objects::user::User;
 use tower::Service;
 
 use crate::edge::pipeline::{ApiHandler, RequestOrigin};

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use client::JoinError;
+use stoa_client::JoinError;
 use http::Uri;
-use manifests::wire::{JoinRequest, JoinResponse};
+use stoa_manifests::wire::{JoinRequest, JoinResponse};
 use tokio::time::{Instant, sleep};
 
 /// How long to wait for the leader to add the member. An election may delay it.
@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub enum ServerJoinError {
     /// The token is malformed.
     #[error("--token: {0}")]
-    Token(#[from] manifests::token::TokenError),
+    Token(#[from] stoa_manifests::token::TokenError),
     /// Nothing was sent, because the token is for agents or TLS cannot be set up.
     #[error(transparent)]
     Unsent(JoinError),
@@ -65,7 +65,7 @@ pub(crate) async fn join_cluster(
     }
     let started = Instant::now();
     let joined = loop {
-        match client::join(url, token, request, JOIN_TIMEOUT).await {
+        match stoa_client::join(url, token, request, JOIN_TIMEOUT).await {
             Err(error) if error.is_transient() && started.elapsed() < RETRY_DURATION => {
                 sleep(RETRY_DELAY).await;
             }

@@ -1,8 +1,8 @@
 //! Content negotiation: `Accept` and `Content-Type`.
 
-use objects::body::BodyMediaType;
-use objects::status::StatusError;
-use objects::strategic::three_way;
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::status::StatusError;
+use stoa_objects::strategic::three_way;
 
 /// The encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

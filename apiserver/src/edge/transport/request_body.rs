@@ -6,7 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 use crate::edge::context::ApiLimits;
 use crate::flow_control::current;
@@ -102,7 +102,7 @@ async fn drain(mut body: Body) {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, StreamExt, stream};
-    use objects::user::User;
+    use stoa_objects::user::User;
 
     use super::*;
     use crate::flow_control::FlowControl;

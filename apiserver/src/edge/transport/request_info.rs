@@ -1,7 +1,7 @@
 //! Parses URLs as `requestinfo.go` of k8s.io/apiserver does.
 
 use http::Method;
-use manifests::kinds::{GROUP, VERSION};
+use stoa_manifests::kinds::{GROUP, VERSION};
 
 /// The target of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,7 +176,7 @@ fn segments(path: &str) -> Option<Vec<String>> {
 }
 
 fn unescape(word: &str) -> Option<String> {
-    let plain = objects::params::percent_decode(word)?.into_owned();
+    let plain = stoa_objects::params::percent_decode(word)?.into_owned();
     (!plain.chars().any(|c| c == '/' || c.is_control())).then_some(plain)
 }
 

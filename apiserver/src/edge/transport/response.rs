@@ -4,11 +4,11 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
-use manifests::codec;
-use objects::order;
-use objects::params::Params;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_objects::order;
+use stoa_objects::params::Params;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::Value;
 
 use super::negotiate::{NegotiatedEncoding, Representation};

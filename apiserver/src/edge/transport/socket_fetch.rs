@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, header};
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 use super::http2::ConnectionHandler;
 use super::upgrade::header_tokens;

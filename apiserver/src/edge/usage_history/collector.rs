@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
-use manifests::kinds::GROUP;
-use manifests::wire::ResourceUsageSample;
-use objects::keys;
-use store::HistoryRecord;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::wire::ResourceUsageSample;
+use stoa_objects::keys;
+use stoa_store::HistoryRecord;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
-use usage_history::{INTERVAL_S, UsageInterval, UsageReading};
+use stoa_usage_history::{INTERVAL_S, UsageInterval, UsageReading};
 
 use super::UsageHistoryHandle;
 use super::metered::ClusterMeter;
@@ -110,7 +110,7 @@ impl<'a> UsageCollector<'a> {
 
     async fn follow(
         &self,
-        revision: store::Revision,
+        revision: stoa_store::Revision,
         history: &UsageHistoryHandle,
     ) -> Result<Infallible, Box<dyn Error>> {
         let mut cursor = self.context.store().changes(revision)?;

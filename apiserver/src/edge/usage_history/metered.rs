@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use manifests::codec;
-use manifests::kinds::GROUP;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList, Resources};
-use objects::{keys, object};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList, Resources};
+use stoa_objects::{keys, object};
 use serde::Deserialize;
-use store::{KvItem, StoreView};
-use usage_history::{
+use stoa_store::{KvItem, StoreView};
+use stoa_usage_history::{
     ChargedRun, UsageKind, UsageMeter, UsageQuantities, UsageReading, UsageSubject,
 };
 

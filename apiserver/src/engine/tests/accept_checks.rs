@@ -5,9 +5,9 @@ use std::future::ready;
 use std::sync::Mutex;
 
 use futures::FutureExt;
-use manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
-use objects::params::Params;
-use objects::status::StatusError;
+use stoa_manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::offers::offer;

@@ -1,8 +1,8 @@
 //! Server-side apply, end to end: creating, co-owning, conflicts, force and removal.
 
-use objects::body::{BodyMediaType, RawBody};
-use objects::params::Params;
-use objects::status::StatusError;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, task};
@@ -261,7 +261,7 @@ async fn fields_from_before_the_first_apply() {
         "body": config_map("c", "1"),
     }]});
     fixture
-        .transaction_as(objects::user::User::controllers(), bundle)
+        .transaction_as(stoa_objects::user::User::controllers(), bundle)
         .await
         .unwrap();
     assert_eq!(

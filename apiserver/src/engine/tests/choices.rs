@@ -1,6 +1,6 @@
 //! The subresource `choice` of a Task: what it stores, and what it refuses.
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::pods::pod;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
-use objects::{keys, object};
+use stoa_objects::{keys, object};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
-use store::{Txn, TxnOp};
+use stoa_store::{Txn, TxnOp};
 
 use super::pods::write_task;
 use super::rig::{EngineFixture, task};
@@ -64,7 +64,7 @@ async fn errors(fixture: &EngineFixture, plural: &str, spec: &Value) -> BTreeSet
         return BTreeSet::new();
     };
     assert_eq!(failure.code(), 422, "{}", failure.message());
-    let status: Status = manifests::codec::from_value(&failure.to_status()).unwrap();
+    let status: Status = stoa_manifests::codec::from_value(&failure.to_status()).unwrap();
     let causes = status.details.unwrap().causes.unwrap().into_iter();
     causes
         .map(|it| {
@@ -81,7 +81,7 @@ async fn errors(fixture: &EngineFixture, plural: &str, spec: &Value) -> BTreeSet
 #[tokio::test]
 async fn a_container_has_the_same_errors_in_a_task_and_in_a_pod() {
     let fixture = EngineFixture::start().await;
-    let patches = manifests::decode::parse_value(CONTAINER_PATCHES.as_bytes()).unwrap();
+    let patches = stoa_manifests::decode::parse_value(CONTAINER_PATCHES.as_bytes()).unwrap();
     let patches = patches.as_array().unwrap();
     let mut runner = TestRunner::deterministic();
     let combinations = proptest::sample::subsequence(patches.clone(), 2..=4);

@@ -39,8 +39,8 @@ async fn define(fixture: &EngineFixture, properties: Value) {
 /// Returns the spec as stored.
 fn stored(fixture: &EngineFixture, name: &str) -> Value {
     let view = fixture.engine.store().view();
-    let key = objects::keys::object("example.com", "foos", Some("default"), name);
-    objects::object::decode(&view.get(&key).unwrap())["spec"].clone()
+    let key = stoa_objects::keys::object("example.com", "foos", Some("default"), name);
+    stoa_objects::object::decode(&view.get(&key).unwrap())["spec"].clone()
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use std::sync::Arc;
 
-use objects::body::BodyMediaType;
+use stoa_objects::body::BodyMediaType;
 
 use super::rig::{EngineFixture, json_body};
 use crate::call::{EngineReply, RequestVerb, ResourceCall};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::derived::{Derive, Derived, KeyRevision};
-use store::{KvItem, StoreView, Txn, TxnOp};
+use stoa_objects::derived::{Derive, Derived, KeyRevision};
+use stoa_store::{KvItem, StoreView, Txn, TxnOp};
 
 use super::field_indexes::IndexTestRng;
 use super::rig::EngineFixture;

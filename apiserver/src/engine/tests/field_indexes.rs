@@ -2,12 +2,12 @@
 //! return the same as a full scan.
 
 use bytes::Bytes;
-use objects::params::Params;
-use objects::selector::Selector;
-use objects::{keys, object};
-use registry::read;
+use stoa_objects::params::Params;
+use stoa_objects::selector::Selector;
+use stoa_objects::{keys, object};
+use stoa_registry::read;
 use serde_json::json;
-use store::{StoreView, Txn, TxnOp};
+use stoa_store::{StoreView, Txn, TxnOp};
 
 use super::rig::EngineFixture;
 
@@ -65,7 +65,7 @@ fn assert_matches_scan(
     loop {
         let list = |candidates, bytes_max| {
             let opened = (view.clone(), std::sync::Arc::clone(engine.vault()));
-            let prefix = objects::keys::list_prefix(&resource, namespace);
+            let prefix = stoa_objects::keys::list_prefix(&resource, namespace);
             let cursor = read::ListCursor::new(opened, prefix, selector.clone(), candidates);
             let mut scan = read::PageScan::new(cursor, &wanted, bytes_max);
             std::iter::repeat_with(|| scan.step())
@@ -75,7 +75,7 @@ fn assert_matches_scan(
         };
         let all = list(None, usize::MAX);
         let some = list(candidates.clone(), 1);
-        let names = |list: &registry::read::ListPage| {
+        let names = |list: &stoa_registry::read::ListPage| {
             let keys = list.clone().into_items().map(|item| item.key);
             keys.collect::<Vec<_>>()
         };

@@ -1,6 +1,6 @@
 //! How the server validates an update to a group, and how its members are updated.
 
-use objects::user::User;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;

@@ -1,8 +1,8 @@
 //! Values as users write them: base64 with line breaks, megabytes without a unit. No error about a
 //! Secret contains its data.
 
-use objects::body::{BodyMediaType, RawBody};
-use objects::params::Params;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::params::Params;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
@@ -154,7 +154,7 @@ fn a_timeout_is_a_duration() {
         ("timeout=soon", false),
     ] {
         assert_eq!(
-            objects::params::Params::parse(query).is_ok(),
+            stoa_objects::params::Params::parse(query).is_ok(),
             is_valid,
             "{query}"
         );

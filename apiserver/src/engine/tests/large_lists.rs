@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use objects::object;
-use objects::params::Params;
-use registry::read::ListRest;
+use stoa_objects::object;
+use stoa_objects::params::Params;
+use stoa_registry::read::ListRest;
 use serde_json::{Value, json};
-use store::KvItem;
+use stoa_store::KvItem;
 
 use super::rig::{EngineFixture, config_map, json_body};
 use super::webhooks::{TestWebhookServer, two_versions};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use manifests::data_version::DataVersion;
-use objects::keys;
-use registry::data_version::VersionRecord;
-use registry::migrations::steps_up_to;
+use stoa_manifests::data_version::DataVersion;
+use stoa_objects::keys;
+use stoa_registry::data_version::VersionRecord;
+use stoa_registry::migrations::steps_up_to;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;

@@ -1,9 +1,9 @@
 //! The requests of `kubectl drain` and `describe node` show that a node has tasks besides Pods.
 
-use objects::body::{BodyMediaType, RawBody};
-use objects::params::Params;
-use objects::user::User;
-use registry::authorize::policy;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::params::Params;
+use stoa_objects::user::User;
+use stoa_registry::authorize::policy;
 use serde_json::json;
 
 use super::pods::{pod, write_task};

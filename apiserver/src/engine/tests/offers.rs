@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use futures::FutureExt;
-use manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
+use stoa_manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};

@@ -1,6 +1,6 @@
 //! What controllers and webhooks that were written for Kubernetes rely on.
 
-use objects::user::User;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::pods::{evict, pod};

@@ -1,7 +1,7 @@
 //! Field ownership after writes other than apply, and across versions and subresources.
 
-use objects::params::Params;
-use objects::user::{AGENTS, User};
+use stoa_objects::params::Params;
+use stoa_objects::user::{AGENTS, User};
 use serde_json::{Value, json};
 
 use super::apply::{data, owners};
@@ -154,7 +154,7 @@ async fn an_eleventh_update_entry_merges_the_oldest() {
                 call.params = Params::parse(&format!("fieldManager=m{n:02}")).unwrap();
                 call.now += jiff::SignedDuration::from_secs(n);
                 call.body.bytes = json!({"data": { format!("k{n}"): "1" }}).to_string().into();
-                call.body.media = objects::body::BodyMediaType::MergePatch;
+                call.body.media = stoa_objects::body::BodyMediaType::MergePatch;
             })
             .await
             .unwrap();
@@ -310,7 +310,7 @@ async fn entries_keep_their_managers_api_version() {
         call.name = Some("f".into());
         call.params = Params::parse("fieldManager=b").unwrap();
         call.body.bytes = foo("v1", json!({"n": 3})).to_string().into();
-        call.body.media = objects::body::BodyMediaType::Apply;
+        call.body.media = stoa_objects::body::BodyMediaType::Apply;
     });
     assert_eq!(
         old.await.unwrap_err().message(),

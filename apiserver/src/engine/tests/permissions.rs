@@ -1,9 +1,9 @@
 //! RBAC escalation prevention: a user cannot grant permissions that they do not hold, with any
 //! verb.
 
-use objects::status::StatusError;
-use objects::user::{MASTERS, User};
-use registry::authorize::policy;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{MASTERS, User};
+use stoa_registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};

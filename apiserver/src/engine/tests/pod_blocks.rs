@@ -1,6 +1,6 @@
 //! Claims of address blocks, and changes of the range that they lie in.
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use objects::status::StatusError;
-use objects::user::User;
-use registry::authorize::policy;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::offers::offer;

@@ -1,6 +1,6 @@
 //! What Kubernetes accepts and refuses in new Pods, in updates and in resizes.
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::pods::pod;

@@ -1,8 +1,8 @@
 //! Pods and Nodes: each changes in one transaction with its Task or Agent.
 
-use objects::status::StatusError;
-use objects::user::{CONTROLLERS, User};
-use registry::read::LabelLookup;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{CONTROLLERS, User};
+use stoa_registry::read::LabelLookup;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, json_body, task};
@@ -92,10 +92,10 @@ async fn a_pod_shows_its_task_until_both_are_removed() {
     )
     .await;
     assert_gone(&fixture, "p").await;
-    let key = objects::keys::object("", "pods", Some("default"), "p");
+    let key = stoa_objects::keys::object("", "pods", Some("default"), "p");
     let changes = cursor.next().await.unwrap();
     let deletion = changes.iter().rfind(|change| change.key == key).unwrap();
-    let last = objects::object::decode(deletion.old.as_ref().unwrap());
+    let last = stoa_objects::object::decode(deletion.old.as_ref().unwrap());
     assert_eq!(
         last["status"]["phase"], "Failed",
         "watchers see how it ended"
@@ -400,8 +400,8 @@ async fn a_system_priority_is_critical_only_in_kube_system() {
             call.body = json_body(&object);
         });
         created.await.unwrap();
-        let key = registry::kinds::pod::pair::task_key(namespace, &name);
-        let stored = objects::object::decode(&fixture.engine.store.view().get(&key).unwrap());
+        let key = stoa_registry::kinds::pod::pair::task_key(namespace, &name);
+        let stored = stoa_objects::object::decode(&fixture.engine.store.view().get(&key).unwrap());
         let is_critical = stored["spec"]["pod"]["critical"] == true;
         assert_eq!(is_critical, expected, "{namespace} {class}");
     }
@@ -461,7 +461,7 @@ async fn an_eviction_among_many_tasks_reads_those_with_the_budgets_label() {
     evict(&fixture, "p").await.unwrap();
     assert_eq!(evict(&fixture, "q").await.unwrap_err().code(), 429);
 
-    let key = |name| objects::keys::object("stoa.dev", "tasks", Some("default"), name);
+    let key = |name| stoa_objects::keys::object("stoa.dev", "tasks", Some("default"), name);
     let selector = serde_json::from_value(selector).unwrap();
     let view = fixture.engine.store().view();
     let read = fixture.engine.selectable_keys(&view, &key(""), &selector);

@@ -1,6 +1,6 @@
 //! Policies in CEL, with bindings, parameters and variables.
 
-use objects::user::User;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, json_body, task};

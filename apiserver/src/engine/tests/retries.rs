@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use objects::status::StatusError;
-use objects::{keys, object};
-use registry::staged_txn::StagedTxn;
-use registry::write::WriteContext;
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, object};
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::write::WriteContext;
 use serde_json::json;
-use store::{ReplicatedStore, Txn, TxnOp};
+use stoa_store::{ReplicatedStore, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, now};
 use crate::engine::write::WriteRequest;

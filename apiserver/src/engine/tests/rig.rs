@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::body::{BodyMediaType, RawBody};
-use objects::object;
-use objects::params::Params;
-use objects::status::StatusError;
-use objects::user::{MASTERS, User};
-use registry::authorize::AuthorizationMode;
-use registry::read::ListPage;
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::object;
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{MASTERS, User};
+use stoa_registry::authorize::AuthorizationMode;
+use stoa_registry::read::ListPage;
 use serde_json::{Value, json};
-use store::{KvItem, Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits, Txn, TxnOp};
+use stoa_store::{KvItem, Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits, Txn, TxnOp};
 use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -57,7 +57,7 @@ impl TestPage {
 
 impl From<ListPage> for TestPage {
     fn from(list: ListPage) -> Self {
-        let name = |item: KvItem| objects::keys::parse(&item.key).unwrap().name.to_owned();
+        let name = |item: KvItem| stoa_objects::keys::parse(&item.key).unwrap().name.to_owned();
         let names = list.clone().into_items().map(name).collect();
         Self {
             remaining: list.remaining,
@@ -113,7 +113,7 @@ async fn store(
     let address = listener.local_addr().unwrap().to_string();
     let now_s = u64::try_from(Timestamp::now().as_second()).unwrap();
     let ca = ClusterCa::create(now_s).unwrap();
-    let sans = ["127.0.0.1".to_owned(), store::PEER_SERVER_NAME.to_owned()];
+    let sans = ["127.0.0.1".to_owned(), stoa_store::PEER_SERVER_NAME.to_owned()];
     let pair = ca
         .issue(&CertSubject::Server("a".into()), &sans, now_s)
         .unwrap();
@@ -132,7 +132,7 @@ async fn store(
         },
         tls,
         limits,
-        faults: store::Faults::default(),
+        faults: stoa_store::Faults::default(),
     };
     let (store, service) = ReplicatedStore::start(options).await.unwrap();
     tokio::spawn(service.run(stop.clone()));
@@ -190,7 +190,7 @@ impl EngineFixture {
         // The leader allows every launch. The allocator's rules have their tests in the controllers.
         let leadership = store.leadership();
         store.set_leader_handler(Arc::new(move |_| {
-            let verdict = manifests::accept::LaunchVerdict::Allowed {
+            let verdict = stoa_manifests::accept::LaunchVerdict::Allowed {
                 epoch: leadership.borrow().epoch,
                 terms: Default::default(),
             };

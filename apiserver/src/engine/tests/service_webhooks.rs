@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use objects::keys;
-use objects::user::User;
+use stoa_objects::keys;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 use tokio::io::DuplexStream;
 use tokio::net::TcpStream;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use objects::keys;
-use objects::status::StatusError;
-use objects::user::User;
-use registry::authorize::policy;
-use registry::staged_txn::StagedTxn;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::User;
+use stoa_registry::authorize::policy;
+use stoa_registry::staged_txn::StagedTxn;
 use serde_json::{Value, json};
 
 use super::rig::{self, EngineFixture, now};

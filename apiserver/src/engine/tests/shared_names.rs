@@ -1,8 +1,8 @@
 //! Who owns an Ingress host, a load balancer's port or a port of an external IP.
 
 use futures::future::join_all;
-use manifests::wire::WAITS_FOR_ANNOTATION;
-use objects::keys;
+use stoa_manifests::wire::WAITS_FOR_ANNOTATION;
+use stoa_objects::keys;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, json_body, named, value};

@@ -255,7 +255,7 @@ fn a_claim_and_a_volume_that_name_each_other_may_differ_in_class() {
         );
         let volume = serde_json::from_value(volume).unwrap();
         assert_eq!(
-            manifests::storage::check_match(&claim, &volume).is_ok(),
+            stoa_manifests::storage::check_match(&claim, &volume).is_ok(),
             matches
         );
     }

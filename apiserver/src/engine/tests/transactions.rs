@@ -1,7 +1,7 @@
 //! Transactions are atomic, applied once, and fenced.
 
-use objects::user::{AGENTS, User};
-use registry::authorize::policy;
+use stoa_objects::user::{AGENTS, User};
+use stoa_registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, task};
@@ -203,7 +203,7 @@ async fn agents_learn_nothing_of_others_from_guards() {
     let mut fixture = EngineFixture::start().await;
     fixture.engine = crate::engine::ApiEngine::new(
         fixture.engine.store().clone(),
-        registry::authorize::policy(),
+        stoa_registry::authorize::policy(),
     );
     fixture.create("tasks", task("x")).await.unwrap();
     let target = json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "x"});
@@ -305,7 +305,7 @@ async fn agents_move_only_their_own_tasks_and_only_forward() {
     let mut fixture = EngineFixture::start().await;
     fixture.engine = crate::engine::ApiEngine::new(
         fixture.engine.store().clone(),
-        registry::authorize::policy(),
+        stoa_registry::authorize::policy(),
     );
     fixture.create("tasks", task("x")).await.unwrap();
     let controllers = User::controllers();

@@ -1,13 +1,13 @@
 //! Bodies, objects and transactions stay within the budget of values, and lists of errors are capped.
 
-use manifests::value_budget::{MAP_VALUES, PROBLEMS_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
-use objects::body::{self, BodyMediaType, RawBody};
-use objects::strategic::three_way;
-use objects::user::User;
-use objects::{keys, object};
-use registry::verbs::transaction::OPERATIONS_MAX;
+use stoa_manifests::value_budget::{MAP_VALUES, PROBLEMS_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
+use stoa_objects::body::{self, BodyMediaType, RawBody};
+use stoa_objects::strategic::three_way;
+use stoa_objects::user::User;
+use stoa_objects::{keys, object};
+use stoa_registry::verbs::transaction::OPERATIONS_MAX;
 use serde_json::{Map, Value, json};
-use store::{StoreLimits, Txn, TxnOp};
+use stoa_store::{StoreLimits, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, json_body};
 use crate::engine::decode_transaction;
@@ -79,7 +79,7 @@ async fn a_transaction_stores_ten_thousand_ordinary_tasks() {
     }));
 
     let bundle = json!({"operations": operations});
-    let params = objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
+    let params = stoa_objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
     fixture
         .transaction_with(fixture.user.clone(), params, bundle)
         .await
@@ -106,7 +106,7 @@ async fn a_transaction_keeps_its_managed_fields_unless_it_gives_them_up() {
 
     let failure = fixture.transaction(bundle.clone()).await.unwrap_err();
     assert_eq!(failure.code(), 413, "{failure}");
-    let params = objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
+    let params = stoa_objects::params::Params::parse("mayOmitManagedFields=true").unwrap();
     let result = fixture.transaction_with(fixture.user.clone(), params, bundle);
     result.await.unwrap();
 }

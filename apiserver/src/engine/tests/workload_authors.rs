@@ -1,8 +1,8 @@
 //! What the controllers create for a workload is admitted as its author's.
 
-use objects::status::StatusError;
-use objects::user::{MASTERS, User};
-use registry::authorize::policy;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{MASTERS, User};
+use stoa_registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;

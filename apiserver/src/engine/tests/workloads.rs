@@ -1,6 +1,6 @@
 //! The workload kinds: defaults, validation, subresources, deletion, tables and quotas.
 
-use objects::user::User;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, now};

@@ -108,7 +108,7 @@ fn programs_that_know_the_old_ca_alone_trust_the_new_one() {
     );
     let knows_old = peer_client(&old, &renewed).unwrap();
     assert!(handshake(knows_old, done.api_server().unwrap()));
-    let by_token = client::pin::config_from_ca_hash(old.hash()).unwrap();
+    let by_token = stoa_client::pin::config_from_ca_hash(old.hash()).unwrap();
     assert!(handshake(by_token, done.api_server().unwrap()));
     let stale = old.issue(&agent, &names, NOW_S).unwrap();
     let stale = peer_client(&old, &stale).unwrap();

@@ -1,6 +1,6 @@
 //! Headers that claim an identity, and oversized headers.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 
 use super::{PROXY, TENANT, admins, anonymous, assert_unharmed, get, populated_server};
 use crate::raw_client::{RawDialer, RawResponses};

@@ -1,6 +1,6 @@
 //! However a path is spelled, the path that is authorized is the one that is served.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
 use super::{PROTECTED_VALUE, TENANT, anonymous, get, populated_server};

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use apiserver::Options;
+use stoa_apiserver::Options;
 use futures::future::try_join_all;
 use http_body_util::BodyExt;
 use serde_json::json;

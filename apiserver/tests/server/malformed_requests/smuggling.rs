@@ -184,7 +184,7 @@ async fn malformed_chunks() {
 }
 
 /// Shortens the time that the server waits for a body that is shorter than declared.
-pub(super) fn short_body_timeout(options: &mut apiserver::Options) {
+pub(super) fn short_body_timeout(options: &mut stoa_apiserver::Options) {
     options.limits.header_timeout = std::time::Duration::from_millis(500);
     options.limits.body_timeout = std::time::Duration::from_millis(500);
 }

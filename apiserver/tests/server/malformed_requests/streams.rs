@@ -1,7 +1,7 @@
 //! Invalid HTTP/2: malformed requests are rejected, broken connections are closed, and floods
 //! affect only their sender.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 
 use super::{PROTECTED_VALUE, admins, anonymous, assert_unharmed, get, populated_server};
 use crate::frames::{

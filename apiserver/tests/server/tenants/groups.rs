@@ -1,7 +1,7 @@
 //! The members that the controllers create for a group are admitted as if its author had created
 //! them.
 
-use apiserver::pki::CertSubject;
+use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
 use super::{ADMIN, JANE, MERGE, TASKS, TenantFixture, assert_refused};

@@ -204,7 +204,7 @@ async fn the_enforced_level_applies_to_all_users() {
 async fn the_other_levels_warn_and_are_audited() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let tenant = TenantFixture::audited(dir, apiserver::audit::AuditPolicy::builtin()).await;
+    let tenant = TenantFixture::audited(dir, stoa_apiserver::audit::AuditPolicy::builtin()).await;
     label(&tenant, "warn", "baseline").await;
     label(&tenant, "audit", "restricted").await;
     let body = task("t", &json!({"image": "app"})).to_string().into_bytes();

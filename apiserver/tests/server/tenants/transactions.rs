@@ -1,6 +1,6 @@
 //! Each operation of a transaction is treated as a separate request.
 
-use apiserver::audit::AuditPolicy;
+use stoa_apiserver::audit::AuditPolicy;
 use serde_json::{Value, json};
 
 use super::{ADMIN, JANE, TenantFixture, assert_refused};

@@ -11,11 +11,11 @@ pub(super) mod overload;
 pub(super) mod servers;
 pub(super) mod tenants;
 
-use health::Health;
+use stoa_health::Health;
 use jiff::Timestamp;
 use kube::Client;
-use manifests::codec;
-use manifests::kinds::API_VERSION;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::API_VERSION;
 use serde_json::Value;
 
 use super::diagnose::Diagnosis;

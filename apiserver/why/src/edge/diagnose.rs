@@ -25,8 +25,8 @@ use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
-use manifests::codec;
-use manifests::kinds::API_VERSION;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::API_VERSION;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -6,15 +6,15 @@ use std::sync::{Mutex, PoisonError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::explain::Explanation;
-use manifests::kinds::agent::TASKS_REPLACED;
-use manifests::kinds::{
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::agent::TASKS_REPLACED;
+use stoa_manifests::kinds::{
     API_VERSION, Agent, AgentPhase, Framework, Reservation, Scheduler, Task, VolumeObject,
 };
-use manifests::lifecycle::TaskState;
-use manifests::storage;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::storage;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -151,7 +151,7 @@ pub(super) async fn diagnose_object(
 fn problem_conditions(object: &ObjectOutline, now: Timestamp) -> Vec<String> {
     let kind = object.qualified_kind();
     let all = object.conditions();
-    let problems = health::conditions::problems(&kind, &all, now);
+    let problems = stoa_health::conditions::problems(&kind, &all, now);
     problems
         .map(|(condition, _)| condition.kind.clone())
         .collect()
@@ -271,7 +271,7 @@ fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<F
         let message = replaced.and_then(|condition| condition.message.as_deref());
         return Vec::from_iter(message.map(|message| Finding::quote(Reason::Condition, message)));
     }
-    health::conditions::agent_problems(conditions)
+    stoa_health::conditions::agent_problems(conditions)
         .filter(|condition| condition.kind.starts_with("Network"))
         .map(|condition| {
             finding!(

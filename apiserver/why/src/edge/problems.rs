@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use client::{ApiRequestError, FailureStatus};
+use stoa_client::{ApiRequestError, FailureStatus};
 use futures::{StreamExt, stream};
 
 use jiff::Timestamp;
 use kube::Client;
-use manifests::kinds::API_VERSION;
+use stoa_manifests::kinds::API_VERSION;
 
 use super::checks::add_recovery;
 use super::checks::all_kinds::{add_all_kinds, discover};

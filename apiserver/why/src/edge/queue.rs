@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::{Client, ResourceExt};
-use manifests::kinds::{
+use stoa_manifests::kinds::{
     API_VERSION, Agent, Framework, Reservation, ResourcePool, Task, TaskSpec, TaskStatus,
 };
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 use serde::Deserialize;
 
 use super::lister::ScopedLister;

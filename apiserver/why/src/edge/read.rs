@@ -1,14 +1,14 @@
 //! GET requests with typed responses.
 
-use client::edge::exchange;
-use client::{ApiRequestError, FailureStatus};
+use stoa_client::edge::exchange;
+use stoa_client::{ApiRequestError, FailureStatus};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::client::Body;
-use manifests::codec;
-use manifests::kinds::API_VERSION;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::API_VERSION;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -205,6 +205,6 @@ pub(super) fn undecodable(error: &serde_json::Error) -> ApiRequestError {
 pub(super) fn error_text(error: &ApiRequestError) -> String {
     match error {
         ApiRequestError::Status(status) => format!("{} ({})", status.message, status.reason),
-        ApiRequestError::NoResponse(_) => client::error_chain(error),
+        ApiRequestError::NoResponse(_) => stoa_client::error_chain(error),
     }
 }

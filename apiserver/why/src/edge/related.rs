@@ -1,11 +1,11 @@
 //! Context from related objects: pools, the queue and the agent. Omits what the user may not read.
 
-use health::UnmetDependency;
+use stoa_health::UnmetDependency;
 use jiff::Timestamp;
 use kube::Client;
-use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
-use manifests::lifecycle::TaskState;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::Resources;
 use serde::de::DeserializeOwned;
 
 use super::diagnose::Diagnosis;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Client, ResourceExt};
-use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RecoveryStatus};
-use manifests::kinds::{Agent, VolumeObject};
-use manifests::restore::HOLD_LABEL;
-use manifests::storage::VOLUME_NAMESPACE;
+use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RecoveryStatus};
+use stoa_manifests::kinds::{Agent, VolumeObject};
+use stoa_manifests::restore::HOLD_LABEL;
+use stoa_manifests::storage::VOLUME_NAMESPACE;
 
 use super::read::{self, ReadResult};
 use crate::explain::recovery::{describe_differences, describe_waits};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
-use manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
-use manifests::resources::{CPUS, Milli, REVOCABLE_CPUS, Resources};
+use stoa_manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
+use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
+use stoa_manifests::resources::{CPUS, Milli, REVOCABLE_CPUS, Resources};
 
 use super::pool::format_resources;
 use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};

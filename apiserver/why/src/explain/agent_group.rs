@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use kube::ResourceExt;
-use manifests::kinds::agent_group::{HostState, is_borrowed};
-use manifests::kinds::{Agent, AgentGroup};
+use stoa_manifests::kinds::agent_group::{HostState, is_borrowed};
+use stoa_manifests::kinds::{Agent, AgentGroup};
 
 use super::pool::format_resources;
 use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::RunRow;
-use manifests::kinds::{Task, TaskStatus};
-use manifests::lifecycle::TaskState;
-use manifests::workload::IndexSet;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::RunRow;
+use stoa_manifests::kinds::{Task, TaskStatus};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::IndexSet;
 
 use super::{cause_key, reason_suffix, state};
 use crate::finding::{Finding, finding};
@@ -97,7 +97,7 @@ pub(crate) fn row_line(array: &str, row: &RunRow<'_>) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::run_table::RunResult;
+    use stoa_manifests::kinds::run_table::RunResult;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Explains when a CronJob runs next, and what keeps it from running.
 
-use cron::Schedule;
-use health::Health;
+use stoa_cron::Schedule;
+use stoa_health::Health;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -95,7 +95,7 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Fi
     let started = status.last_schedule_time.map(|at| at.0);
     let succeeded = status.last_successful_time.map(|at| at.0);
     // The clock was ahead at the last run, so its times say nothing until the next one.
-    if health::is_from_the_future(started.unwrap_or(created), now) {
+    if stoa_health::is_from_the_future(started.unwrap_or(created), now) {
         return None;
     }
     let next_after = |time: Option<Timestamp>| schedule.next_after(time.unwrap_or(created), &zone);
@@ -147,25 +147,25 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Fi
     ))
 }
 
-fn parse(job: &CronJob, created: Timestamp) -> Result<(Schedule, TimeZone), cron::ScheduleError> {
+fn parse(job: &CronJob, created: Timestamp) -> Result<(Schedule, TimeZone), stoa_cron::ScheduleError> {
     let annotations = job.metadata.annotations.as_ref();
     let schedule = Schedule::parse(&job.spec.schedule)?.with_annotations(annotations, created)?;
     let zone = job.spec.time_zone.as_deref().unwrap_or("UTC");
-    Ok((schedule, cron::time_zone(zone)?))
+    Ok((schedule, stoa_cron::time_zone(zone)?))
 }
 
 /// Returns the latest run that is due and has not started, and the next run.
 fn runs(
     job: &CronJob,
     now: Timestamp,
-) -> Result<(Option<Timestamp>, Option<Timestamp>), cron::ScheduleError> {
+) -> Result<(Option<Timestamp>, Option<Timestamp>), stoa_cron::ScheduleError> {
     let created = job.metadata.creation_timestamp.as_ref();
     let created = created.map_or(now, |time| time.0);
     let (schedule, zone) = parse(job, created)?;
     let status = job.status.as_ref();
     let last = status.and_then(|status| status.last_schedule_time.as_ref());
     let last = last.map_or(created, |time| time.0);
-    let last = if health::is_from_the_future(last, now) {
+    let last = if stoa_health::is_from_the_future(last, now) {
         now
     } else {
         last
@@ -217,7 +217,7 @@ mod tests {
         for [spec, status, expected] in rows(table) {
             let metadata = r#"{name: c, creationTimestamp: "2030-01-01T08:00:00Z"}"#;
             let yaml = format!("{{metadata: {metadata}, spec: {{{spec}}}, status: {{{status}}}}}");
-            let object = manifests::decode::parse_value(yaml.as_bytes()).unwrap();
+            let object = stoa_manifests::decode::parse_value(yaml.as_bytes()).unwrap();
             let job = serde_json::from_value(object).unwrap();
             let lines = describe(&job, "2030-01-01T10:20:00Z".parse().unwrap());
             assert!(lines.iter().any(|line| *line == expected), "{lines:?}");

@@ -3,15 +3,15 @@
 //! The causes come from the allocator (`status.demand` and the condition `Offered`), which words them
 //! for the readers of the framework's namespace.
 
-use manifests::accept::WaitReasons;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::explain::Explanation;
-use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
-use manifests::kinds::{
+use stoa_manifests::accept::WaitReasons;
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
+use stoa_manifests::kinds::{
     Agent, DemandSource, DemandStatus, Framework, Offer, OfferOutcome, PastOffer, ResourcePool,
 };
-use manifests::resources::ResourceList;
+use stoa_manifests::resources::ResourceList;
 use serde::Deserialize;
 
 use super::pool::{self, format_resources};

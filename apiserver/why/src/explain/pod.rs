@@ -16,7 +16,7 @@ use crate::finding::{Finding, Phrase, finding, phrase};
 pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<Finding> {
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
-    let is_healthy = health::of_pod(pod, now).level == health::HealthLevel::Healthy;
+    let is_healthy = stoa_health::of_pod(pod, now).level == stoa_health::HealthLevel::Healthy;
     warnings.retain(|event| !is_resolved(pod, event, now));
 
     let open = conditions.into_iter().filter(|condition| {
@@ -138,7 +138,7 @@ pub(super) fn relevant_end(
     now: Timestamp,
 ) -> Option<&ContainerStateTerminated> {
     let is_crashing = waiting_reason(container) == Some("CrashLoopBackOff")
-        || health::recent_restart(container, now).is_some();
+        || stoa_health::recent_restart(container, now).is_some();
     let last = if is_crashing {
         container.last_state.as_ref()
     } else {

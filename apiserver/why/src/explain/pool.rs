@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use manifests::entitlement::{WeightedPool, entitlements};
-use manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
-use manifests::resources::{Ratio, ResourceList, Resources, canonical};
+use stoa_manifests::entitlement::{WeightedPool, entitlements};
+use stoa_manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
+use stoa_manifests::resources::{Ratio, ResourceList, Resources, canonical};
 
 use super::first_names;
 use crate::finding::{Finding, ObjectName, finding, phrase};
@@ -305,7 +305,7 @@ pub(crate) fn price_line(
         .map(|status| exact(&status.allocated))
         .unwrap_or_default()
         .get(resource);
-    let amount = |amount| manifests::resources::amount_text(resource, amount);
+    let amount = |amount| stoa_manifests::resources::amount_text(resource, amount);
     Some(finding!(
         Price,
         "{subject}: C = {capacity} {resource}, placed ΣR = {placed}, {free} free; reserve price \

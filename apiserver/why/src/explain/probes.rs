@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Event, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::resources::Milli;
+use stoa_manifests::resources::Milli;
 use serde::Deserialize;
 
 use super::first_names;

@@ -1,9 +1,9 @@
 //! Computes a pending task's position in its framework's queue. Reproduces the scheduler's order
 //! (`controllers/src/queue`) from API objects.
 
-use manifests::duration::Span;
-use manifests::kinds::{Framework, QueuePolicy, ResourcePool, Task};
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{Framework, QueuePolicy, ResourcePool, Task};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
 
@@ -226,7 +226,7 @@ mod tests {
             "apiVersion": "stoa.dev/v1", "kind": "Framework", "metadata": { "name": "f" },
             "spec": { "pool": "p" },
         });
-        let total: manifests::resources::ResourceList = "cpus=10".parse().unwrap();
+        let total: stoa_manifests::resources::ResourceList = "cpus=10".parse().unwrap();
         ExplainedQueueOrder::new(
             &serde_json::from_value(framework).unwrap(),
             &serde_json::from_value(pool).unwrap(),
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn price_shows_bid_share_and_ratio() {
-        let total: manifests::resources::ResourceList = "cpus=10".parse().unwrap();
+        let total: stoa_manifests::resources::ResourceList = "cpus=10".parse().unwrap();
         let total = total.exact().unwrap();
         let bidder = json!({ "bid": 10.0, "resources": { "cpus": "5" } });
         for (spec, expected) in [

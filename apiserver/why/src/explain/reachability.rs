@@ -12,9 +12,9 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use manifests::kinds::peer_set::{PeerQuery, PeerSet};
-use manifests::kinds::tenant::OUTSIDE_TENANTS;
-use manifests::selector::{format_selector, matches_labels};
+use stoa_manifests::kinds::peer_set::{PeerQuery, PeerSet};
+use stoa_manifests::kinds::tenant::OUTSIDE_TENANTS;
+use stoa_manifests::selector::{format_selector, matches_labels};
 
 use super::first_names;
 use super::service::container_ports;

@@ -1,6 +1,6 @@
 //! Explains the recovery state: what is held, why, and until when.
 
-use manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold, RecoveryStatus};
+use stoa_manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold, RecoveryStatus};
 
 use super::{count, first_names};
 use crate::finding::{Finding, finding, phrase};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, Secret};
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::ResourceExt;
-use manifests::wire::ArchivedImage;
+use stoa_manifests::wire::ArchivedImage;
 
 use super::hosts::{is_connection_error, is_lookup_error};
 use super::log_line::LogLine;

@@ -1,6 +1,6 @@
 //! Explains a reservation: its agents, and why it waits for more.
 
-use manifests::kinds::{Reservation, ReservationStatus};
+use stoa_manifests::kinds::{Reservation, ReservationStatus};
 
 use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
 

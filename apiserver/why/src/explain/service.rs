@@ -9,8 +9,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::ingress::{AnnotationProblem, BackendProtocol, IngressSettings, ProblemEffect};
-use manifests::wire::{DEFAULT_HOST, ingress_hosts};
+use stoa_manifests::ingress::{AnnotationProblem, BackendProtocol, IngressSettings, ProblemEffect};
+use stoa_manifests::wire::{DEFAULT_HOST, ingress_hosts};
 
 use super::first_names;
 use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
@@ -364,7 +364,7 @@ pub(crate) fn backend_problem(
     let settings = IngressSettings::new(ingress);
     let protocol = settings.protocol.or(by_port).unwrap_or_default();
     let sends_tls = protocol.is_tls || settings.is_passthrough;
-    (is_tls && !sends_tls && manifests::wire::is_builtin_ingress(ingress)).then(|| {
+    (is_tls && !sends_tls && stoa_manifests::wire::is_builtin_ingress(ingress)).then(|| {
         let text = finding!(
             BackendUsesTls,
             "port {port} of {service} appears to use TLS, but the Ingress sends plain HTTP; set \
@@ -379,7 +379,7 @@ pub(crate) fn backend_problem(
 /// Returns the annotations that the built-in Ingress does not honour, the gravest first.
 pub(crate) fn annotation_problems(ingress: &Ingress) -> Vec<AnnotationProblem> {
     let settings =
-        manifests::wire::is_builtin_ingress(ingress).then(|| IngressSettings::new(ingress));
+        stoa_manifests::wire::is_builtin_ingress(ingress).then(|| IngressSettings::new(ingress));
     let mut problems = settings.unwrap_or_default().problems;
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.effect));
     problems

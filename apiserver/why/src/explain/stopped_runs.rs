@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
-use manifests::kinds::{Task, TaskStatus};
-use manifests::lifecycle::{OOM_KILLED, TaskState};
+use stoa_manifests::kinds::{Task, TaskStatus};
+use stoa_manifests::lifecycle::{OOM_KILLED, TaskState};
 
 use super::reason_suffix;
 use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};

@@ -1,4 +1,4 @@
-//! Explains claims, PersistentVolumes and Volumes, by the rules of `manifests::storage`.
+//! Explains claims, PersistentVolumes and Volumes, by the rules of `stoa_manifests::storage`.
 
 #[cfg(test)]
 mod tests;
@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use manifests::kinds::{Task, VolumeObject, VolumePhase};
-use manifests::lifecycle::TaskState;
-use manifests::storage::import::{
+use stoa_manifests::kinds::{Task, VolumeObject, VolumePhase};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::storage::import::{
     IMPORT_AGENT_ANNOTATION, SUPERSEDED_UID, awaiting_advice, lost_advice,
 };
-use manifests::storage::{
+use stoa_manifests::storage::{
     self, CLAIM_FINALIZER, LOCAL_CLASS, LOCAL_DRIVER, NO_PROVISIONER, PROVISIONED_BY_ANNOTATION,
     STORAGE,
 };

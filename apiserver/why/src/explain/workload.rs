@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod, PodCondition};
 use kube::ResourceExt;
-use manifests::condition::Condition;
+use stoa_manifests::condition::Condition;
 
 use super::pod::{self, container_problem, latest_warnings};
 use super::settings::find_container;
@@ -133,7 +133,7 @@ pub(crate) fn obstacle(pod: &Pod, now: Timestamp) -> Option<PodObstacle> {
             ObstacleDetails::Events,
         ));
     }
-    if phase == Some("Succeeded") || health::of_pod(pod, now).level == health::HealthLevel::Healthy
+    if phase == Some("Succeeded") || stoa_health::of_pod(pod, now).level == stoa_health::HealthLevel::Healthy
     {
         return None;
     }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use health::workload::WorkloadView;
+use stoa_health::workload::WorkloadView;
 use serde::Serialize;
 
 /// The kind and name of an object, a server or a user.

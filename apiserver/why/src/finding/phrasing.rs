@@ -7,11 +7,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use health::UnmetDependency;
+use stoa_health::UnmetDependency;
 use jiff::Timestamp;
-use manifests::duration::Span;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{Milli, Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{Milli, Ratio, Resources};
 use serde::Serialize;
 
 use super::object_name::ObjectName;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use client::clock::{Validity, describe_end};
-use health::Health;
+use stoa_client::clock::{Validity, describe_end};
+use stoa_health::Health;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;

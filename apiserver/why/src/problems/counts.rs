@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use health::HealthLevel;
+use stoa_health::HealthLevel;
 use serde::Serialize;
 
 use super::ProblemGroup;
@@ -53,7 +53,7 @@ impl ProblemCount {
 
 #[cfg(test)]
 mod tests {
-    use health::Health;
+    use stoa_health::Health;
 
     use super::*;
     use crate::finding::ObjectName;

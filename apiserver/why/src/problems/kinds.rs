@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::API_VERSION;
+use stoa_manifests::kinds::API_VERSION;
 use serde::Deserialize;
 
 use crate::explain::webhook::ADMISSION_VERSION;

@@ -1,20 +1,20 @@
 //! The problems of an object of any kind: its conditions, its phase and its deletion.
 
-use health::{Health, HealthLevel, UnmetDependency, conditions};
+use stoa_health::{Health, HealthLevel, UnmetDependency, conditions};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::kinds::agent::{
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::agent::{
     AUTHENTICATION_FAILED, SOME_STARTS_FAILING, STARTS_FAILING, is_about_limits,
 };
-use manifests::kinds::agent_group::HOST_FINALIZER;
-use manifests::kinds::{API_VERSION, Agent, AgentPhase, Framework, Reservation};
-use manifests::restore::ClaimRecord;
-use manifests::storage::import::SUPERSEDED_UID;
-use manifests::storage::{VOLUME_NAMESPACE, awaits_import};
+use stoa_manifests::kinds::agent_group::HOST_FINALIZER;
+use stoa_manifests::kinds::{API_VERSION, Agent, AgentPhase, Framework, Reservation};
+use stoa_manifests::restore::ClaimRecord;
+use stoa_manifests::storage::import::SUPERSEDED_UID;
+use stoa_manifests::storage::{VOLUME_NAMESPACE, awaits_import};
 
 use super::kinds::ScannedKind;
 use super::{ProblemExample, ProblemGroups, quotas};
@@ -274,7 +274,7 @@ fn refusal(agent: &ObjectOutline, now: Timestamp) -> Option<Condition> {
     agent.conditions().into_iter().find(|condition| {
         let since = condition.last_transition_time.as_ref();
         // A server whose clock was ahead has refused it, and will admit it now.
-        let is_outdated = since.is_some_and(|since| health::is_from_the_future(since.0, now));
+        let is_outdated = since.is_some_and(|since| stoa_health::is_from_the_future(since.0, now));
         condition.kind == AUTHENTICATION_FAILED && condition.status == "True" && !is_outdated
     })
 }
@@ -334,7 +334,7 @@ fn framework_at_limit(
 
 fn lost_scheduler(json: &str) -> Option<ExplainedHealth> {
     let framework: Framework = codec::from_str(json).ok()?;
-    let health = health::of_framework(framework.status.as_ref()?);
+    let health = stoa_health::of_framework(framework.status.as_ref()?);
     Some((
         health,
         framework::lost_scheduler(&framework).unwrap_or_default(),
@@ -343,7 +343,7 @@ fn lost_scheduler(json: &str) -> Option<ExplainedHealth> {
 
 fn unmet_reservation(json: &str) -> Option<ExplainedHealth> {
     let reservation: Reservation = codec::from_str(json).ok()?;
-    let health = health::of_reservation(reservation.status.as_ref()?);
+    let health = stoa_health::of_reservation(reservation.status.as_ref()?);
     Some((health, reservation::describe(&reservation)))
 }
 

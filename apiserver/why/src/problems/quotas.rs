@@ -1,11 +1,11 @@
 //! The entries of a ResourceQuota that are nearly used up.
 
-use health::Health;
+use stoa_health::Health;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
-use manifests::resources::Milli;
-use manifests::stored_bytes::QUOTA_ENTRY;
+use stoa_manifests::resources::Milli;
+use stoa_manifests::stored_bytes::QUOTA_ENTRY;
 
 use crate::finding::{Finding, finding};
 

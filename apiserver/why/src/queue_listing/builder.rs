@@ -3,17 +3,17 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use health::UnmetDependency;
+use stoa_health::UnmetDependency;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
-use manifests::kinds::{
+use stoa_manifests::kinds::{
     API_VERSION, Framework, Reservation, ResourcePool, Scheduler, Task, TaskGroup,
 };
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::items::scalars;
 use super::{CompetingQueue, CompetingQueues, QueueItem, QueueListing, QueueQuery, ServingOrderFn};

@@ -2,15 +2,15 @@
 //!
 //! A *parent* is work that a group or a Job depends on. It is not the object's owner.
 
-use health::UnmetDependency;
+use stoa_health::UnmetDependency;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use manifests::explain::Explanation;
-use manifests::kinds::{
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::{
     DemandSource, Framework, Reservation, Scheduler, Task, TaskGroup, TaskSpec,
 };
-use manifests::resources::{ResourceList, Resources};
-use manifests::{dependency, sizes};
+use stoa_manifests::resources::{ResourceList, Resources};
+use stoa_manifests::{dependency, sizes};
 
 use super::QueueItem;
 use crate::explain::pod::one_line;
@@ -148,7 +148,7 @@ impl QueueItem {
         }
 
         let phase = status.phase.as_deref().unwrap_or("Pending");
-        let is_confirmed = starts_later && !health::of_reservation(status).is_problem();
+        let is_confirmed = starts_later && !stoa_health::of_reservation(status).is_problem();
         let message = status.message.as_deref();
         let default = is_confirmed.then_some("it waits for its start");
         item.set_cause(phase, message.or(default).unwrap_or_default());

@@ -1,7 +1,7 @@
 //! Which work is listed, in which order and with which expected start; and the spans of agents.
 
 use jiff::Timestamp;
-use manifests::kinds::{Agent, Task};
+use stoa_manifests::kinds::{Agent, Task};
 use serde_json::json;
 
 use super::builder::{QueueContext, QueueListingBuilder};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::{GROUP, VERSION};
-use manifests::storage::VOLUME_NAMESPACE;
+use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_manifests::storage::VOLUME_NAMESPACE;
 use serde::{Deserialize, Serialize};
 
 use crate::finding::ObjectName;

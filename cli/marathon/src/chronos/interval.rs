@@ -89,7 +89,7 @@ pub(super) fn convert(
 pub(crate) fn time_zone(field: &SourceField<'_>) -> Option<TimeZone> {
     let name = field.text()?;
     let unknown = || field.invalid(format!("{name:?} is not a time zone such as Europe/Berlin"));
-    cron::time_zone(&iana_name(&name)).ok().or_else(unknown)
+    stoa_cron::time_zone(&iana_name(&name)).ok().or_else(unknown)
 }
 
 /// Translates the names that only Java knows: its common abbreviations, and whole hours from GMT.
@@ -155,11 +155,11 @@ impl RepeatingInterval {
                 if count.is_some() {
                     field.warn(format!("the runs count from {start}; those in the past are skipped"));
                 }
-                annotations.insert(cron::START_ANNOTATION.to_owned(), start);
+                annotations.insert(stoa_cron::START_ANNOTATION.to_owned(), start);
             }
         }
         if let Some(count) = self.count {
-            annotations.insert(cron::RUNS_ANNOTATION.to_owned(), count.to_string());
+            annotations.insert(stoa_cron::RUNS_ANNOTATION.to_owned(), count.to_string());
         } else if let Some(line) = self.cron_line() {
             return Ok(Some(line));
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use apiserver::pki::{self, CertAndKey, KubeconfigParts};
+use stoa_apiserver::pki::{self, CertAndKey, KubeconfigParts};
 use clap::builder::NonEmptyStringValueParser;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -13,7 +13,7 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

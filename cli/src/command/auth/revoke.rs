@@ -3,16 +3,16 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::{normalize_serial, serial_of_pem};
+use stoa_apiserver::pki::{normalize_serial, serial_of_pem};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::ValueEnum;
 use clap::builder::NonEmptyStringValueParser;
 use kube::config::Kubeconfig;
-use manifests::codec;
-use manifests::decode;
-use manifests::kinds::{API_VERSION, RevocationSpec};
-use manifests::token::JoinToken;
+use stoa_manifests::codec;
+use stoa_manifests::decode;
+use stoa_manifests::kinds::{API_VERSION, RevocationSpec};
+use stoa_manifests::token::JoinToken;
 use serde_json::{Value, json};
 
 use crate::cluster::CliRequest;
@@ -220,12 +220,12 @@ mod tests {
     #[test]
     fn serial_is_read_from_pem_or_kubeconfig() {
         let now_s = 1_800_000_000;
-        let ca = apiserver::pki::ClusterCa::create(now_s).unwrap();
-        let subject = apiserver::pki::CertSubject::Admin;
+        let ca = stoa_apiserver::pki::ClusterCa::create(now_s).unwrap();
+        let subject = stoa_apiserver::pki::CertSubject::Admin;
         let pair = ca.issue(&subject, &[], now_s).unwrap();
         let alone = certificate_serial(&pair.certificate, Path::new("f")).unwrap();
         assert_eq!(alone.len(), 28);
-        let text = apiserver::pki::kubeconfig(&ca, &pair, "https://h:1");
+        let text = stoa_apiserver::pki::kubeconfig(&ca, &pair, "https://h:1");
         assert_eq!(certificate_serial(&text, Path::new("f")).unwrap(), alone);
         assert!(certificate_serial("nonsense", Path::new("f")).is_err());
     }

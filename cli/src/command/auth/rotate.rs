@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use client::ApiRequestError;
-use manifests::codec;
+use stoa_client::ApiRequestError;
+use stoa_manifests::codec;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -2,7 +2,7 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use kube::ResourceExt;
-use manifests::kinds::{API_VERSION, Throttle, ThrottleSpec};
+use stoa_manifests::kinds::{API_VERSION, Throttle, ThrottleSpec};
 use serde_json::json;
 
 use crate::apply::MERGE_PATCH;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use apiserver::backup::export::ExportedObject;
+use stoa_apiserver::backup::export::ExportedObject;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding, Subject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
+use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

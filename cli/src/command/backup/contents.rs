@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use apiserver::backup::export::{self, NamespaceExport};
-use client::ApiRequestError;
-use manifests::kinds::GROUP;
-use manifests::wire::BackupReview;
+use stoa_apiserver::backup::export::{self, NamespaceExport};
+use stoa_client::ApiRequestError;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::wire::BackupReview;
 use serde_json::{Value, json};
 
 use super::exclusions::Exclusions;
@@ -32,7 +32,7 @@ pub(super) async fn read(
     let name = &cluster.namespace;
     let path = format!("/api/v1/namespaces/{}", path_segment(name));
     let namespace = cluster.fetch(CliRequest::get(path)).await?;
-    if ::objects::metadata::is_deleting(&namespace) {
+    if stoa_objects::metadata::is_deleting(&namespace) {
         return Err(CliError::new(format!("namespace {name} is being deleted")));
     }
     let mut contents = NamespaceContents::default();

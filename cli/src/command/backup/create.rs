@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::export::{ExportedObject, RESULTS};
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::storage;
+use stoa_manifests::storage;
 use tokio_util::sync::CancellationToken;
 
 use super::directory::{

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use futures::TryStreamExt;
 
 use super::directory::ArchiveChecksum;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use apiserver::backup::export::{ExportedObject, RESULTS};
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;

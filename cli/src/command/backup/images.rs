@@ -6,9 +6,9 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use ::image::loaded::full_name as full_image_name;
+use stoa_image::loaded::full_name as full_image_name;
 
-use manifests::wire::{ArchivedImage, ArchivedImageList, BackupReview};
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList, BackupReview};
 use serde_json::{Value, json};
 
 use super::directory::{BackupDirectory, BackupIndex, image_part, unreadable};

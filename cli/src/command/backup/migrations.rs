@@ -3,7 +3,7 @@
 //!
 //! The index's `version` is the number of steps that it needs no more. Releases 0.4.0 and 0.5.0 wrote none.
 
-use apiserver::backup::VersionRecord;
+use stoa_apiserver::backup::VersionRecord;
 use serde_json::{Map, Value, json};
 
 use super::directory::image_part;
@@ -57,7 +57,7 @@ fn label_missing_images(index: &mut Map<String, Value>) {
 
 #[cfg(test)]
 mod tests {
-    use manifests::codec;
+    use stoa_manifests::codec;
 
     use super::super::directory::BackupIndex;
     use super::*;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

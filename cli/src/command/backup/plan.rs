@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use apiserver::backup::export::{ExportedObject, RESULTS};
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 
 use super::claims::ClaimToFill;
 use super::directory::{

@@ -10,17 +10,17 @@ mod target;
 
 use std::collections::BTreeMap;
 
-use ::objects::registry::builtin;
-use apiserver::backup::export::ExportedObject;
+use stoa_objects::registry::builtin;
+use stoa_apiserver::backup::export::ExportedObject;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use manifests::accept::POOL_ANNOTATION;
-use manifests::kinds::GROUP;
-use manifests::kinds::namespace_uid::UID_ANNOTATION;
-use manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
-use manifests::kinds::submitter::RUN_AS_ANNOTATION;
-use manifests::kinds::tenant::{LEVEL_LABEL, LOCAL_IMAGES_ANNOTATION};
-use manifests::storage::LOCAL_CLASS;
+use stoa_manifests::accept::POOL_ANNOTATION;
+use stoa_manifests::kinds::GROUP;
+use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
+use stoa_manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
+use stoa_manifests::kinds::submitter::RUN_AS_ANNOTATION;
+use stoa_manifests::kinds::tenant::{LEVEL_LABEL, LOCAL_IMAGES_ANNOTATION};
+use stoa_manifests::storage::LOCAL_CLASS;
 use serde_json::{Value, json};
 
 use super::directory::BackupIndex;
@@ -392,7 +392,7 @@ fn elements(list: &Value) -> impl Iterator<Item = &Value> {
 
 #[cfg(test)]
 mod tests {
-    use manifests::decode::parse_value;
+    use stoa_manifests::decode::parse_value;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use apiserver::backup::export::{ExportedObject, RESULTS};
-use apiserver::backup::{self, SnapshotKeySource};
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
+use stoa_apiserver::backup::{self, SnapshotKeySource};
 use serde_json::Value;
 
 use super::access::AccessTarget;
@@ -64,7 +64,7 @@ pub(super) struct Args {
 }
 
 fn parse_namespace(name: &str) -> Result<String, String> {
-    match manifests::names::dns_label(name) {
+    match stoa_manifests::names::dns_label(name) {
         Some(problem) => Err(problem.to_string()),
         None => Ok(name.to_owned()),
     }

@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use apiserver::backup::export::{ExportedObject, RESULTS};
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use futures::{StreamExt, stream};
 use kube::ResourceExt;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::{API_VERSION, GROUP, Task};
-use manifests::lifecycle::TaskState;
-use manifests::workload::JOB_NAME_LABEL;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::{API_VERSION, GROUP, Task};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::JOB_NAME_LABEL;
 use serde_json::json;
 
 use super::directory::{ArchiveChecksum, BackupDirectory, BackupIndex};
@@ -85,7 +85,7 @@ pub(super) async fn save(
             files.push(file);
         }
     };
-    let listed = why::for_each(cluster.client(), &collection(cluster, "tasks"), add_task).await;
+    let listed = stoa_why::for_each(cluster.client(), &collection(cluster, "tasks"), add_task).await;
     listed.map_err(|error| cluster.to_cli_error(error))?;
     for history in histories(cluster, &with_unfinished).await? {
         if is_wanted(&history.work) {
@@ -202,7 +202,7 @@ async fn histories(
 ) -> CliResult<Vec<WorkHistory>> {
     let mut all = BTreeMap::new();
     let add = |history: RunHistory| _ = all.insert(history.name_any(), history);
-    match why::for_each(cluster.client(), &collection(cluster, "runhistories"), add).await {
+    match stoa_why::for_each(cluster.client(), &collection(cluster, "runhistories"), add).await {
         Err(error) if !error.is_not_found() => return Err(cluster.to_cli_error(error)),
         Ok(()) | Err(_) => {}
     }

@@ -1,9 +1,9 @@
 //! The pools that a restored namespace needs. They belong to the cluster, so no backup has them.
 
-use apiserver::backup::export::ExportedObject;
+use stoa_apiserver::backup::export::ExportedObject;
 use k8s_openapi::api::rbac::v1::RoleBinding;
-use manifests::kinds::API_VERSION;
-use manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
+use stoa_manifests::kinds::API_VERSION;
+use stoa_manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::directory::BackupIndex;

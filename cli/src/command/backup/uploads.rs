@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use apiserver::backup::export::named_uploads;
-use manifests::kinds::upload::{Upload, UploadSpec};
+use stoa_apiserver::backup::export::named_uploads;
+use stoa_manifests::kinds::upload::{Upload, UploadSpec};
 
 use super::directory::{BackupDirectory, BackupIndex, SavedUpload, unreadable};
 use super::download;

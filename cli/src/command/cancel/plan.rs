@@ -4,9 +4,9 @@ use std::fmt;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef, job_awaits_parents};
-use manifests::kinds::{PodGang, TaskGroup};
-use manifests::workload::{IndexSet, JobCancellation};
+use stoa_manifests::dependency::{WorkKind, WorkRef, job_awaits_parents};
+use stoa_manifests::kinds::{PodGang, TaskGroup};
+use stoa_manifests::workload::{IndexSet, JobCancellation};
 use serde_json::{Value, json};
 
 use crate::apply::{JSON_PATCH, MERGE_PATCH};

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
-use client::edge::socket;
-use manifests::duration::Span;
+use stoa_client::edge::socket;
+use stoa_manifests::duration::Span;
 use tokio::io::AsyncWrite;
 
 use super::{ClaimArchiveFlags, ClaimTransfer};

@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use client::channel::{ChannelFrame, STDIN};
-use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use stoa_client::channel::{ChannelFrame, STDIN};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::placement::{self, ClaimPlacementFlags};

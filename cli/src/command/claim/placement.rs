@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use apiserver::backup::export::PREVIOUS_AGENT_ANNOTATION;
+use stoa_apiserver::backup::export::PREVIOUS_AGENT_ANNOTATION;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt};
-use manifests::storage;
+use stoa_manifests::storage;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::run_history::RunHistory;
-use manifests::lifecycle::TaskState;
-use manifests::workload::{IndexSet, is_array};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{IndexSet, is_array};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 

@@ -8,9 +8,9 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use manifests::codec;
-use manifests::wire::UnreadIndexes;
-use manifests::workload::IndexSet;
+use stoa_manifests::codec;
+use stoa_manifests::wire::UnreadIndexes;
+use stoa_manifests::workload::IndexSet;
 
 use super::{CopyStagingDir, move_into_place, require_end_marker};
 use crate::exit::CliError;

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::{RemovedFilesKind, Task};
+use stoa_manifests::kinds::{RemovedFilesKind, Task};
 use tokio::sync::mpsc;
 
 use crate::cluster::{ClusterConnection, with_query};

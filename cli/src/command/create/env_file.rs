@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::decode::to_utf8;
-use manifests::names;
+use stoa_manifests::decode::to_utf8;
+use stoa_manifests::names;
 
 use super::data::DataEntry;
 

@@ -5,16 +5,16 @@ mod bounds;
 use std::time::Duration;
 
 use clap::{ArgGroup, ValueEnum};
-use client::transaction::{PATH, UnresolvedTransaction};
-use client::{ApiRequestError, Backoff, submit};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::namespace_uid::{UID_ANNOTATION, parse_uid};
-use manifests::kinds::pool::POOLS_ANNOTATION;
-use manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
-use manifests::kinds::tenant::{self, LEVEL_LABEL, TENANT_LABEL};
-use manifests::kinds::{API_VERSION, Quota};
-use manifests::names;
-use manifests::resources::ResourceList;
+use stoa_client::transaction::{PATH, UnresolvedTransaction};
+use stoa_client::{ApiRequestError, Backoff, submit};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::namespace_uid::{UID_ANNOTATION, parse_uid};
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
+use stoa_manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
+use stoa_manifests::kinds::tenant::{self, LEVEL_LABEL, TENANT_LABEL};
+use stoa_manifests::kinds::{API_VERSION, Quota};
+use stoa_manifests::names;
+use stoa_manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
 use self::bounds::{TenantBounds, describe};
@@ -278,15 +278,15 @@ async fn create(
     };
     let backoff = Backoff::exponential(100, 1_000);
     let (what, refused) = match submit(cluster.client(), &path, transaction, backoff, retry).await {
-        client::TransactionOutcome::Applied(result) => return Ok(result.results),
-        client::TransactionOutcome::Rejected(denial) => {
+        stoa_client::TransactionOutcome::Applied(result) => return Ok(result.results),
+        stoa_client::TransactionOutcome::Rejected(denial) => {
             ("nothing was created", ApiRequestError::from(denial))
         }
-        client::TransactionOutcome::Unknown(unresolved) if unresolved.may_be_written => (
+        stoa_client::TransactionOutcome::Unknown(unresolved) if unresolved.may_be_written => (
             "it is not known whether the tenant was created",
             unresolved.last_error,
         ),
-        client::TransactionOutcome::Unknown(unresolved) => {
+        stoa_client::TransactionOutcome::Unknown(unresolved) => {
             ("nothing was created", unresolved.last_error)
         }
     };

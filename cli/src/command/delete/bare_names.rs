@@ -1,6 +1,6 @@
 //! `stoa delete NAME...`: finds the kind of each name, and refuses to guess.
 
-use manifests::dependency::WorkKind;
+use stoa_manifests::dependency::WorkKind;
 
 use crate::cluster::{ClusterConnection, decode};
 use crate::command::{why, work};

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use manifests::kinds::{API_VERSION, RestartPolicy, Task};
+use stoa_manifests::kinds::{API_VERSION, RestartPolicy, Task};
 use serde::de::DeserializeOwned;
 
 use super::Args;

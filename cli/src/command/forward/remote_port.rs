@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 
 /// A port of the spec, and the number on which the task listens for it.
 pub(super) struct DeclaredPort {

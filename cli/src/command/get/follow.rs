@@ -1,6 +1,6 @@
 //! `stoa get -w`: lists objects, then watches for changes.
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use serde_json::Value;
 
 use super::{Args, ResourceArg};

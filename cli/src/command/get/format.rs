@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use manifests::jsonpath::JsonPathExpr;
-use manifests::resources::Milli;
+use stoa_manifests::jsonpath::JsonPathExpr;
+use stoa_manifests::resources::Milli;
 use serde_json::Value;
 
 use crate::exit::{CliError, CliResult};

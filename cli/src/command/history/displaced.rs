@@ -1,9 +1,9 @@
 //! Finds by name the rows of a Task, Pod or Job that has given way to new work.
 
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::run_history::RunHistory;
-use manifests::workload::JOB_NAME_LABEL;
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::workload::JOB_NAME_LABEL;
 
 use super::{RowFilter, RunSet};
 use crate::cluster::{CliRequest, ClusterConnection};

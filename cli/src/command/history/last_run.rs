@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::run_history::RunHistory;
-use manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
 
 use super::{RowFilter, RunOrigin, RunSet, StoredRun, displaced};
 use crate::cluster::{ClusterConnection, decode};

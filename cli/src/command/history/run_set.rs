@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::Task;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::{RunResult, RunRow, RunSource, RunTable};
-use manifests::lifecycle::TaskState;
-use manifests::workload::IndexSet;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::{RunResult, RunRow, RunSource, RunTable};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::IndexSet;
 
 /// Runs, by index and then by age.
 #[derive(Debug, Default)]

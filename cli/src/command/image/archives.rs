@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-use client::channel::ChannelFrame;
+use stoa_client::channel::ChannelFrame;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::wire::{ArchivedImage, ArchivedImageList};
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -118,7 +118,7 @@ impl ImageTargets {
 
 #[cfg(target_os = "linux")]
 fn read_names(archive: File, chosen: Option<&str>) -> CliResult<Vec<String>> {
-    ::image::edge::load::archive_image_names(archive, temporary_file()?, chosen)
+    stoa_image::edge::load::archive_image_names(archive, temporary_file()?, chosen)
         .map_err(|error| CliError::new(error.to_string()))
 }
 

@@ -7,10 +7,10 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::image::loaded::full_name as full_image_name;
+use stoa_image::loaded::full_name as full_image_name;
 use bytes::BytesMut;
-use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
-use client::edge::socket::{self, WebSocketWriter};
+use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
+use stoa_client::edge::socket::{self, WebSocketWriter};
 use futures::future::{OptionFuture, join, join_all};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;

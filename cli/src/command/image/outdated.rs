@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::image::loaded::full_name as full_image_name;
+use stoa_image::loaded::full_name as full_image_name;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 
 use super::ImageTargets;
 use crate::cluster::{CliRequest, ClusterConnection, items};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::resources::Milli;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Milli;
 
 use super::sbatch::SbatchLines;
 use super::values::{size_kib, time_limit};

@@ -1,7 +1,7 @@
 //! Tests of what `#SBATCH` lines mean. The expected values are those of Slurm 22.05.
 
-use manifests::duration::Span;
-use manifests::kinds::submission::TimeLimitSignal;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::submission::TimeLimitSignal;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! The syntax of an `#SBATCH` line and of its values, as sbatch(1) reads them.
 
-use manifests::duration::Span;
-use manifests::kinds::submission::TimeLimitSignal;
-use manifests::signal::parse_signal;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::submission::TimeLimitSignal;
+use stoa_manifests::signal::parse_signal;
 
 /// How long before the time limit `--signal` is sent, unless it says so.
 const SIGNAL_LEAD_S: u16 = 60;

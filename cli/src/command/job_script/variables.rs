@@ -1,7 +1,7 @@
 //! The variables that describe an array to its script.
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
-use manifests::workload::{IndexSet, JOB_UID_LABEL};
+use stoa_manifests::workload::{IndexSet, JOB_UID_LABEL};
 
 pub(crate) const INDEX: &str = "SLURM_ARRAY_TASK_ID";
 

@@ -1,6 +1,6 @@
 //! The logs of Tasks and Pods that have been displaced, and of which a row is left.
 
-use manifests::dependency::WorkKind;
+use stoa_manifests::dependency::WorkKind;
 
 use super::job_runs::means_one_run;
 use super::sources::ContainerLog;

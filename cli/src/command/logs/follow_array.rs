@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use manifests::workload::IndexSet;
+use stoa_manifests::workload::IndexSet;
 use tokio::time::sleep;
 
 use super::Args;

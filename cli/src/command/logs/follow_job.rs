@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 
 use super::job_runs::JobRuns;
 use super::sources::{self, ContainerLog};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use manifests::workload::IndexSet;
+use stoa_manifests::workload::IndexSet;
 
 use super::index_stream::{IndexStream, IndexStreamError, LogPiece, RunKey};
 use super::{Args, prefix_lines};

@@ -5,8 +5,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt;
 use kube::client::Body;
-use manifests::codec;
-use manifests::wire::IndexLogHeader;
+use stoa_manifests::codec;
+use stoa_manifests::wire::IndexLogHeader;
 
 /// A header has a few numbers, or a short message.
 const HEADER_BYTES_MAX: usize = 64 << 10;

@@ -1,12 +1,12 @@
 //! Finds the runs of an array or another Job. They are read from its Tasks and its history.
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::Task;
-use manifests::kinds::run_history::RunHistory;
-use manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
 use serde_json::Value;
 
 use crate::cluster::{ClusterConnection, JSON, decode, with_query};

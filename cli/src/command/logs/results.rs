@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::WorkKind;
-use manifests::kinds::run_history::RunHistory;
-use manifests::lifecycle::TaskState;
-use manifests::workload::{IndexSet, is_array};
+use stoa_manifests::dependency::WorkKind;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{IndexSet, is_array};
 
 use super::Args;
 use super::index_printer::IndexPrinter;

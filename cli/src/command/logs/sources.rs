@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use manifests::dependency::WorkKind;
-use manifests::derived::is_run_record;
-use manifests::kinds::Task;
-use manifests::workload::is_array;
+use stoa_manifests::dependency::WorkKind;
+use stoa_manifests::derived::is_run_record;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::workload::is_array;
 
 use super::job_runs::{JobRuns, StartedRuns};
 use super::{Args, displaced};
@@ -191,7 +191,7 @@ async fn warn_of_arrays(cluster: &ClusterConnection, selector: &str) {
             )]);
         }
     };
-    let _may_be_forbidden = why::for_each(cluster.client(), &path, warn).await;
+    let _may_be_forbidden = stoa_why::for_each(cluster.client(), &path, warn).await;
 }
 
 impl LogOwner {

@@ -4,7 +4,7 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::{self, SurvivingMember};
+use stoa_apiserver::backup::{self, SurvivingMember};
 
 use crate::exit::{CliError, CliResult};
 use crate::quote::quoted;
@@ -35,7 +35,7 @@ pub(super) async fn run(args: Args) -> CliResult {
         CliError::new(format!("cannot recover {}", dir.display())).with_cause(error)
     };
     data_owner::act_as_owner(dir)?;
-    apiserver::check_data_dir(dir)
+    stoa_apiserver::check_data_dir(dir)
         .map_err(|error| CliError::new("cannot recover the cluster").with_cause(error))?;
     let survivor = backup::open_survivor(dir).await.map_err(failed)?;
     let name = survivor.name().to_owned();

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::ApiRequestError;
-use manifests::kinds::{Acceptance, AcceptedTask, Offer, Task};
-use manifests::lifecycle::TaskState;
+use stoa_client::ApiRequestError;
+use stoa_manifests::kinds::{Acceptance, AcceptedTask, Offer, Task};
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -1,7 +1,7 @@
 //! `stoa offer decline`.
 
 use kube::ResourceExt;
-use manifests::kinds::{Offer, Refusal};
+use stoa_manifests::kinds::{Offer, Refusal};
 use serde_json::json;
 
 use super::search::{OfferSearchFlags, check_external};

@@ -1,8 +1,8 @@
 //! Reads and prints the causes for which the server refuses an accept or a decline.
 
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use kube::core::response::StatusCause;
-use manifests::accept::RefusalCause;
+use stoa_manifests::accept::RefusalCause;
 
 use crate::cluster::ClusterConnection;
 use crate::exit::CliError;

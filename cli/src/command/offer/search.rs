@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
-use manifests::kinds::{Framework, Offer, OfferPhase, OfferSpec, Scheduler};
+use stoa_manifests::kinds::{Framework, Offer, OfferPhase, OfferSpec, Scheduler};
 
 use super::{collection_path, name_parser, object_path};
 use crate::cluster::{CliRequest, ClusterConnection, decode, items};

@@ -2,8 +2,8 @@
 //! lists by key. Other kinds than Kubernetes' own take only a merge patch, which replaces all lists.
 //! A dry run shows whether a list that is replaced would lose anything.
 
-use client::ApiRequestError;
-use objects::strategic::MergeRules;
+use stoa_client::ApiRequestError;
+use stoa_objects::strategic::MergeRules;
 use serde_json::Value;
 
 use super::PatchTypeArg;
@@ -196,7 +196,7 @@ mod tests {
         ] {
             let patch = pod(containers);
             let mut patched = live.clone();
-            objects::strategic::merge("v1", "Pod", &mut patched, &patch).unwrap();
+            stoa_objects::strategic::merge("v1", "Pod", &mut patched, &patch).unwrap();
             let rules = MergeRules::of_kind("v1", "Pod");
             let lists = lossy_lists("", rules, &patch, &live, &patched);
             assert_eq!(lists, Vec::from_iter(expected), "{patch}");

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use client::transaction::{PATH, UnresolvedTransaction};
-use client::{ApiRequestError, Backoff, TransactionOutcome, submit};
+use stoa_client::transaction::{PATH, UnresolvedTransaction};
+use stoa_client::{ApiRequestError, Backoff, TransactionOutcome, submit};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::submission::Submission;
-use manifests::workload::{IndexSet, RERUN_INDEXES_ANNOTATION};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::workload::{IndexSet, RERUN_INDEXES_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::changes::RerunChanges;

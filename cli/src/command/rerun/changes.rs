@@ -6,10 +6,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::{Container, EnvVar};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::duration::Span;
-use manifests::kinds::TaskSpec;
-use manifests::resources::{CPUS, DISK, MEM, ResourceList, canonical};
-use manifests::workload::pod_has_peers;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_manifests::resources::{CPUS, DISK, MEM, ResourceList, canonical};
+use stoa_manifests::workload::pod_has_peers;
 
 use super::submission::SubmissionChanges;
 use crate::command::job_script::{Allocation, JobScript, SbatchLines, variables};
@@ -238,8 +238,8 @@ fn set_size(list: &mut ResourceList, resource: &str, size: &str) {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::TaskStatus;
-    use manifests::lifecycle::{is_outdated, process_at_bind};
+    use stoa_manifests::kinds::TaskStatus;
+    use stoa_manifests::lifecycle::{is_outdated, process_at_bind};
     use serde_json::json;
 
     use super::*;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{self, After, Dependency, WorkKind, WorkRef, has_job_started};
-use manifests::kinds::{Task, TaskGroup};
-use manifests::lifecycle::TaskState;
-use manifests::workload::{IndexParent, IndexSet, JobCancellation};
+use stoa_manifests::dependency::{self, After, Dependency, WorkKind, WorkRef, has_job_started};
+use stoa_manifests::kinds::{Task, TaskGroup};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{IndexParent, IndexSet, JobCancellation};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::ClusterConnection;
@@ -132,7 +132,7 @@ async fn for_each<K: DeserializeOwned>(
     visit: impl FnMut(K),
 ) -> CliResult {
     let path = work::collection_path(cluster, kind);
-    let listed = why::for_each(cluster.client(), &path, visit).await;
+    let listed = stoa_why::for_each(cluster.client(), &path, visit).await;
     listed.map_err(|error| cluster.to_cli_error(error))
 }
 

@@ -1,6 +1,6 @@
 //! What `stoa rerun` changes in a stored submission: the script, the sent files, and the submitter's variables and umask.
 
-use manifests::kinds::submission::{SealedVariables, Submission};
+use stoa_manifests::kinds::submission::{SealedVariables, Submission};
 use serde_json::Value;
 
 use crate::cluster::ClusterConnection;

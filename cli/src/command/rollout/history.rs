@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::codec;
-use objects::metadata::LAST_APPLIED;
+use stoa_manifests::codec;
+use stoa_objects::metadata::LAST_APPLIED;
 use serde_json::{Value, json};
-use why::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
+use stoa_why::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
 
 use crate::exit::{CliError, CliResult};
 use crate::output::Grid;
@@ -87,7 +87,7 @@ impl RolloutHistory {
     /// Returns the table of all revisions for 0, and otherwise the template of that revision.
     pub(super) fn render(&self, number: i64) -> CliResult<String> {
         if number != 0 {
-            let yaml = manifests::decode::to_yaml(&json!(self.get(number)?.template));
+            let yaml = stoa_manifests::decode::to_yaml(&json!(self.get(number)?.template));
             return Ok(yaml.trim_end().to_owned());
         }
         let mut grid = Grid::new(&["REVISION", "CHANGE-CAUSE"]);
@@ -145,7 +145,7 @@ impl RolloutHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use why::workload::fixtures::view;
+    use stoa_why::workload::fixtures::view;
 
     fn owned_by(uid: &str, annotations: &Value) -> Value {
         json!({"annotations": annotations, "ownerReferences": [{"uid": uid, "controller": true}]})

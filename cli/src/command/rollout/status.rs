@@ -1,6 +1,6 @@
 //! The lines of `rollout status`. Scripts match them, so they are those of kubectl. No I/O.
 
-use why::workload::{PodOwnerKind, WorkloadView};
+use stoa_why::workload::{PodOwnerKind, WorkloadView};
 
 use super::history::revision_of;
 
@@ -82,7 +82,7 @@ fn stateful_set(view: &WorkloadView) -> RolloutReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use why::workload::fixtures::{rows, view};
+    use stoa_why::workload::fixtures::{rows, view};
 
     const REPORTS: &str = r#"
         Deployment | replicas: 2 | observedGeneration: 1 | Waiting | deployment spec update to be observed

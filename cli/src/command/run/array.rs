@@ -1,9 +1,9 @@
 //! `stoa run --array` and `--nodes`: submits an Indexed Job.
 
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::{Framework, Task};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 
 use super::array_job::{ArrayRequest, job_manifest};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::workload::{IndexSet, is_array};
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::workload::{IndexSet, is_array};
 
 use super::array_job::{ArrayRequest, INDEX_MAX};
 use super::inputs::{InheritedUpload, UploadSource};

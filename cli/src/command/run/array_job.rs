@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::accept::POOL_ANNOTATION;
-use manifests::dependency::{RequiredEnd, WorkRef};
-use manifests::kinds::gpu::GpuSelector;
-use manifests::kinds::submission::{SealedVariables, Submission};
-use manifests::kinds::{FrameworkSpec, PodSettings, RestartPolicy, Scheduler, Task, TaskSpec};
-use manifests::resources::{CPUS, DISK, GPUS, MEM};
-use manifests::workload::{
+use stoa_manifests::accept::POOL_ANNOTATION;
+use stoa_manifests::dependency::{RequiredEnd, WorkRef};
+use stoa_manifests::kinds::gpu::GpuSelector;
+use stoa_manifests::kinds::submission::{SealedVariables, Submission};
+use stoa_manifests::kinds::{FrameworkSpec, PodSettings, RestartPolicy, Scheduler, Task, TaskSpec};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM};
+use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, ARRAY_MANAGER, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet,
 };
-use objects::metadata::ANNOTATION_BYTES_MAX;
+use stoa_objects::metadata::ANNOTATION_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::nodes_job;

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::duration::Span;
-use manifests::workload::required_completions;
+use stoa_manifests::duration::Span;
+use stoa_manifests::workload::required_completions;
 
 use crate::command::work::failed_indexes;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
-use manifests::dependency::{WorkKind, WorkRef, job_conditions};
-use manifests::workload::IndexSet;
+use stoa_manifests::dependency::{WorkKind, WorkRef, job_conditions};
+use stoa_manifests::workload::IndexSet;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use manifests::kinds::{Attach, Task};
-use manifests::lifecycle::is_success;
+use stoa_manifests::kinds::{Attach, Task};
+use stoa_manifests::lifecycle::is_success;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use why::explain;
+use stoa_why::explain;
 
 use super::follow::TaskFollower;
 use super::pipe::{InputSource, Pipe};
@@ -208,7 +208,7 @@ pub(super) fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::API_VERSION;
+    use stoa_manifests::kinds::API_VERSION;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! Follows a task: prints why it is pending, and passes each run to the pipe, until it finishes.
 
-use client::ListWatchUpdate;
-use manifests::codec;
-use manifests::dependency::{WorkKind, WorkRef};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::codec;
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 use tokio_util::sync::CancellationToken;
 
 use super::collection_path;

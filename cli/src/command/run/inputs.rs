@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::dependency::{After, WorkKind, WorkRef};
-use manifests::kinds::Task;
-use manifests::kinds::submission::Submission;
-use manifests::kinds::upload::{Upload, UploadContent};
+use stoa_manifests::dependency::{After, WorkKind, WorkRef};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::upload::{Upload, UploadContent};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

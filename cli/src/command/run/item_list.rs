@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use manifests::decode::to_utf8;
-use manifests::kinds::upload::Upload;
+use stoa_manifests::decode::to_utf8;
+use stoa_manifests::kinds::upload::Upload;
 
 use super::array_job::INDEX_MAX;
 use crate::command::upload::send::ChunkSource;

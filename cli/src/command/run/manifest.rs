@@ -4,9 +4,9 @@ pub(super) mod script;
 
 use std::net::IpAddr;
 
-use manifests::duration::Span;
-use manifests::kinds::API_VERSION;
-use manifests::kinds::gpu::GpuSelector;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::API_VERSION;
+use stoa_manifests::kinds::gpu::GpuSelector;
 use serde_json::{Map, Value, json};
 
 use super::DEFAULT_FRAMEWORK;
@@ -468,7 +468,7 @@ mod tests {
         let task = task_manifest(&line.shape, Some("x"), &line.command);
         let mut task = task.map_err(|failure| failure.text())?;
         escape_if_expanded(&mut task);
-        let found = manifests::validate::validate("Task", &task);
+        let found = stoa_manifests::validate::validate("Task", &task);
         assert_eq!(found, [], "{task}");
         let mut spec = task["spec"].take();
         let fields = spec.as_object_mut().unwrap();

@@ -1,6 +1,6 @@
 //! The flags of `stoa run` that name what must end first.
 
-use manifests::dependency::{After, WorkKind, WorkRef};
+use stoa_manifests::dependency::{After, WorkKind, WorkRef};
 
 use crate::command::work;
 use crate::connect::ConnectionFlags;

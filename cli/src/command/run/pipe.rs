@@ -1,4 +1,4 @@
-//! The client's end of the pipe to a run (`client::pipe`): sends standard input and prints the
+//! The client's end of the pipe to a run (`stoa_client::pipe`): sends standard input and prints the
 //! output, over as many connections as that takes.
 
 mod input;
@@ -7,10 +7,10 @@ mod printer;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use client::channel::STDOUT;
-use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
-use client::pipe::{PipeChunk, PipeMessage};
-use manifests::kinds::{RestartPolicy, Task};
+use stoa_client::channel::STDOUT;
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use stoa_client::pipe::{PipeChunk, PipeMessage};
+use stoa_manifests::kinds::{RestartPolicy, Task};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 

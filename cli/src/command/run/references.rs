@@ -1,7 +1,7 @@
 //! Escapes `$$` and `$(NAME)` in a command and its environment, so that they arrive as typed.
 
-use manifests::codec;
-use manifests::kinds::{Task, escape_references};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Task, escape_references};
 use serde_json::Value;
 
 /// Escapes the references of a task, if they would be expanded.

@@ -6,7 +6,7 @@ use std::path::{Component, Path};
 use std::sync::Arc;
 
 use ignore::{DirEntry, Walk, WalkBuilder};
-use manifests::kinds::upload::UploadContent;
+use stoa_manifests::kinds::upload::UploadContent;
 
 use self::archive::{EntryKind, SentArchive};
 use crate::cluster::ClusterConnection;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use manifests::kinds::API_VERSION;
-use manifests::kinds::submission::SealedVariables;
-use manifests::wire::SealRequest;
-use manifests::workload::peer_variable_names;
+use stoa_manifests::kinds::API_VERSION;
+use stoa_manifests::kinds::submission::SealedVariables;
+use stoa_manifests::wire::SealRequest;
+use stoa_manifests::workload::peer_variable_names;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use serde_json::json;

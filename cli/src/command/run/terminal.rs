@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use client::channel::{ChannelFrame, ERROR, ExecResult, STDIN};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDIN};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 

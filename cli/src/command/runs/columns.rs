@@ -1,7 +1,7 @@
 //! The cells of a run: short ones for a table, and exact ones for CSV.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::rows::RunRow;
 use crate::command::top::format_size;

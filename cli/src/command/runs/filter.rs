@@ -1,8 +1,8 @@
 //! `RunFilter`: the flags of `stoa runs` that select rows.
 
 use jiff::Timestamp;
-use manifests::duration::{TimeError, parse_time};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::{TimeError, parse_time};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::rows::RunRow;
 use crate::ambient;

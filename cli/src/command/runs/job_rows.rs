@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::{self, job_awaits_parents, job_conditions};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
-use manifests::workload::{IndexSet, JobCancellation, is_array, required_completions};
-use why::UnmetDependency;
+use stoa_manifests::dependency::{self, job_awaits_parents, job_conditions};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{IndexSet, JobCancellation, is_array, required_completions};
+use stoa_why::UnmetDependency;
 
 use super::rows::{RunRow, seconds};
 use crate::command::history::RunSet;

@@ -93,7 +93,7 @@ fn json_items(listing: &RunListing) -> CliResult {
 fn yaml_items(listing: &RunListing) -> CliResult {
     output::raw_line("items:")?;
     batches(listing)
-        .try_for_each(|batch| output::raw(manifests::decode::to_yaml(&json!(batch)).as_bytes()))
+        .try_for_each(|batch| output::raw(stoa_manifests::decode::to_yaml(&json!(batch)).as_bytes()))
 }
 
 fn batches(listing: &RunListing) -> impl Iterator<Item = Vec<RunRow>> {

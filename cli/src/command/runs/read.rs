@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::WorkKind;
-use manifests::kinds::Task;
-use manifests::kinds::run_history::RunHistory;
-use manifests::workload::{IndexSet, JOB_NAME_LABEL, is_array, required_completions};
+use stoa_manifests::dependency::WorkKind;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::workload::{IndexSet, JOB_NAME_LABEL, is_array, required_completions};
 
 use super::listing::RunListing;
 use super::stored_rows::{LaterRuns, StoredRows};
@@ -101,7 +101,7 @@ pub(super) async fn namespace(
 ) -> CliResult<RunListing> {
     let path = work::collection_path(cluster, WorkKind::Job);
     let mut jobs = Vec::new();
-    let listed = why::for_each(cluster.client(), &path, |job: Job| jobs.push(job)).await;
+    let listed = stoa_why::for_each(cluster.client(), &path, |job: Job| jobs.push(job)).await;
     listed.map_err(|error| cluster.to_cli_error(error))?;
     let mut tasks_by_job: BTreeMap<Option<String>, Vec<Task>> = BTreeMap::new();
     for task in list_tasks(cluster, "").await? {

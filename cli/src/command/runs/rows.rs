@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
-use manifests::kinds::run_table::RunSource;
-use manifests::kinds::{RunSummary, Task};
-use manifests::lifecycle::TaskState;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
-use manifests::workload::JOB_NAME_LABEL;
+use stoa_manifests::kinds::run_table::RunSource;
+use stoa_manifests::kinds::{RunSummary, Task};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
+use stoa_manifests::workload::JOB_NAME_LABEL;
 use serde::Serialize;
-use why::UnmetDependency;
+use stoa_why::UnmetDependency;
 
 use crate::command::history::RunSet;
 use crate::command::work::index_of;
@@ -155,7 +155,7 @@ pub(super) fn seconds(from: Option<Timestamp>, to: Option<Timestamp>) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use manifests::workload::COMPLETION_INDEX_KEY;
+    use stoa_manifests::workload::COMPLETION_INDEX_KEY;
     use serde_json::json;
 
     use super::*;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::workload::IndexSet;
+use stoa_manifests::workload::IndexSet;
 
 use super::rows::{RunRequest, RunRow};
 use crate::command::history::{RunSet, StoredRun};

@@ -1,7 +1,7 @@
 //! Formats a simulation report as text tables, with the worst cases first.
 
-use simulator::replay::{ReplayReport, WaitStats, WhatIf};
-use why::explain::count;
+use stoa_simulator::replay::{ReplayReport, WaitStats, WhatIf};
+use stoa_why::explain::count;
 
 use crate::output::Grid;
 

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use apiserver::backup::{self, SnapshotKeySource};
-use manifests::decode::to_yaml;
-use manifests::storage::AWAITS_IMPORT_ANNOTATION;
-use objects::registry::builtin;
+use stoa_apiserver::backup::{self, SnapshotKeySource};
+use stoa_manifests::decode::to_yaml;
+use stoa_manifests::storage::AWAITS_IMPORT_ANNOTATION;
+use stoa_objects::registry::builtin;
 
 use crate::command::backup::exclusions::ExcludeFlags;
 use crate::command::backup::{describe_missing, warning_line};

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use controllers::model::{CachedTask, ObjectKey};
-use controllers::object_cache::ObjectCache;
-use controllers::txn::format_micro_time;
+use stoa_controllers::model::{CachedTask, ObjectKey};
+use stoa_controllers::object_cache::ObjectCache;
+use stoa_controllers::txn::format_micro_time;
 use kube::{Resource, ResourceExt};
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::codec;
-use manifests::kinds::{AbilitySet, Agent, Task, VOLUME_FINALIZER, VolumeObject, VolumePhase};
-use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{AbilitySet, Agent, Task, VOLUME_FINALIZER, VolumeObject, VolumePhase};
+use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ enum RunEnd {
 
 impl VirtualAgents {
     pub(super) fn observe(&mut self, change: ObjectChange) {
-        let key = (change.resource, simulator::server::key_of(&change.object));
+        let key = (change.resource, stoa_simulator::server::key_of(&change.object));
         if !change.is_removal {
             self.changed.insert(key, change.object);
             return;

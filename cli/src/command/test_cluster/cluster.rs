@@ -2,19 +2,19 @@
 
 use std::collections::VecDeque;
 
-use apiserver::{KeyChange, MemoryApiServer, MemoryReconcilers};
-use client::FailureStatus;
-use controllers::core::{ControllerCore, CoreSettings, ScoreScope};
-use controllers::effect::{BatchResponse, Effect, WriteRejection};
-use controllers::event::Event;
-use controllers::model::{NamespaceContents, ObjectKey};
-use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
-use controllers::txn::timestamp;
-use manifests::bundle::{Transaction, TransactionOperation, TransactionResult};
-use objects::params::FieldValidation;
-use objects::status::StatusError;
-use objects::user::{AGENTS, MASTERS, User};
-use objects::{keys, object};
+use stoa_apiserver::{KeyChange, MemoryApiServer, MemoryReconcilers};
+use stoa_client::FailureStatus;
+use stoa_controllers::core::{ControllerCore, CoreSettings, ScoreScope};
+use stoa_controllers::effect::{BatchResponse, Effect, WriteRejection};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{NamespaceContents, ObjectKey};
+use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use stoa_controllers::txn::timestamp;
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionResult};
+use stoa_objects::params::FieldValidation;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, MASTERS, User};
+use stoa_objects::{keys, object};
 use serde::Serialize;
 use serde_json::{Value, json};
 

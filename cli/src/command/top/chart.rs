@@ -1,7 +1,7 @@
 //! Draws series with block characters. Where nothing is known, a column is empty.
 
 use jiff::Timestamp;
-use usage_history::{UsageHistory, UsageSeries};
+use stoa_usage_history::{UsageHistory, UsageSeries};
 
 use super::history::{format_bytes, format_cores};
 
@@ -46,7 +46,7 @@ pub(super) fn charts(history: &UsageHistory, series: &UsageSeries) -> String {
         .as_ref()
         .map(|uid| format!(" (uid {uid})"))
         .unwrap_or_default();
-    let step = manifests::duration::Span::from_secs(history.step.unsigned_abs());
+    let step = stoa_manifests::duration::Span::from_secs(history.step.unsigned_abs());
     format!(
         "{}{uid}: █ used, ┄ allocated, {step} per column\n\nCPU\n{}{axis}\n\nMEMORY\n{}{axis}",
         series.name,

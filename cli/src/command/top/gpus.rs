@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::gpu::{GpuList, ListedGpu};
+use stoa_manifests::kinds::gpu::{GpuList, ListedGpu};
 
 use super::format_size;
 use crate::cluster::{CliRequest, ClusterConnection, decode};

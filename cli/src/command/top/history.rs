@@ -1,8 +1,8 @@
 //! `stoa top --since`: the usage history, as charts, as a table, as JSON or as CSV.
 
 use clap::ValueEnum;
-use manifests::codec;
-use usage_history::{UsageHistory, UsageQuantities, UsageSeries};
+use stoa_manifests::codec;
+use stoa_usage_history::{UsageHistory, UsageQuantities, UsageSeries};
 
 use super::{TopKind, TopSortOrder, chart, format_size, report};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};

@@ -1,7 +1,7 @@
 //! The bill: the totals of each series, as records of CSV or as a table of users.
 
 use jiff::Timestamp;
-use usage_history::{UsageHistory, UsageSeries};
+use stoa_usage_history::{UsageHistory, UsageSeries};
 
 use super::TopKind;
 use crate::output::Grid;

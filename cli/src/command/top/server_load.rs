@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use manifests::client_load::{ClientLoad, ServerLoad, ServerLoadList};
-use manifests::stored_bytes::StoredBytesList;
+use stoa_manifests::client_load::{ClientLoad, ServerLoad, ServerLoadList};
+use stoa_manifests::stored_bytes::StoredBytesList;
 use serde::de::DeserializeOwned;
 
 use super::{TopSortOrder, format_size};

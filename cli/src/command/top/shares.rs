@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use manifests::kinds::{Framework, ResourcePool};
-use manifests::resources::{Milli, ResourceList};
-use why::explain::pool::{format_resources, name, with_ancestors};
+use stoa_manifests::kinds::{Framework, ResourcePool};
+use stoa_manifests::resources::{Milli, ResourceList};
+use stoa_why::explain::pool::{format_resources, name, with_ancestors};
 
 use super::TopSortOrder;
 use crate::ambient;
@@ -116,7 +116,7 @@ fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -
         let cells = vec![
             name(pool).to_owned(),
             status.dominant_share.unwrap_or_else(|| "0.000".to_owned()),
-            why::explain::pool::current_weight(pool).to_string(),
+            stoa_why::explain::pool::current_weight(pool).to_string(),
             format_amounts(&quota.guarantees),
             format_amounts(&quota.limits),
             format_amounts(&status.allocated),

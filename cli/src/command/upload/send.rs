@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::ApiRequestError;
+use stoa_client::ApiRequestError;
 use futures::{StreamExt, TryStreamExt, stream};
-use manifests::kinds::upload::{Upload, UploadChunk, UploadContent, UploadResponse, UploadSpec};
+use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadContent, UploadResponse, UploadSpec};
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::task::spawn_blocking;

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::dependency::indexes::EndedIndexes;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::RunRow;
-use manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
+use stoa_manifests::dependency::indexes::EndedIndexes;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::RunRow;
+use stoa_manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
 
 use crate::cluster::{ClusterConnection, decode};
 use crate::command::history::{self, DETAILED_INDEXES_MAX, RowFilter, RunSet, displaced};

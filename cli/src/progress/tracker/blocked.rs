@@ -1,7 +1,7 @@
 //! The followed tasks and groups with a dependency that can no longer be met.
 
-use manifests::dependency::{WorkKind, WorkRef};
-use why::UnmetDependency;
+use stoa_manifests::dependency::{WorkKind, WorkRef};
+use stoa_why::UnmetDependency;
 
 use super::{ProgressLine, ProgressTracker, TrackedKey, TrackedTask};
 use crate::final_state::FinalResult;

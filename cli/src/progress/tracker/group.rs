@@ -1,8 +1,8 @@
 //! The state of a followed task group. Tasks report their own results, and the group's status
 //! covers tasks that do not exist.
 
-use manifests::kinds::TaskGroup;
-use why::UnmetDependency;
+use stoa_manifests::kinds::TaskGroup;
+use stoa_why::UnmetDependency;
 
 use super::{FailedWorkload, ProgressLine, TRUST_STATUS_AFTER_MS, TrackedKey};
 use crate::final_state::{self, FinalResult};

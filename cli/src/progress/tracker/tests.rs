@@ -1,7 +1,7 @@
 //! Table tests of the progress tracker: events in, lines out.
 
-use manifests::kinds::RestartPolicy;
-use manifests::lifecycle::process_at_bind;
+use stoa_manifests::kinds::RestartPolicy;
+use stoa_manifests::lifecycle::process_at_bind;
 use serde_json::{Value, json};
 
 use super::*;
@@ -24,9 +24,9 @@ fn task(name: &str, state: TaskState, attempt: u32, policy: RestartPolicy) -> Ev
         status.exit_code = Some(3);
     }
     if state == TaskState::Pending {
-        status.waiting = Some(manifests::explain::Explanation {
+        status.waiting = Some(stoa_manifests::explain::Explanation {
             summary: "no agents".into(),
-            ..manifests::explain::Explanation::default()
+            ..stoa_manifests::explain::Explanation::default()
         });
     } else {
         status.agent = Some("a1".into());

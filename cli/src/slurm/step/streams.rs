@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
-use manifests::kinds::submission::expand_file_pattern;
+use stoa_manifests::kinds::submission::expand_file_pattern;
 
 use crate::slurm::srun::{StepPlan, Variables};
 

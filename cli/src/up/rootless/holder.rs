@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
 
-use ::agent::ResetVolumes;
+use stoa_agent::ResetVolumes;
 use serde::{Deserialize, Serialize};
 
 /// What needs root of the namespaces.
@@ -26,23 +26,23 @@ impl HolderRequest {
     /// Does it in this process.
     pub(in crate::up) fn perform(&self) -> Result<(), String> {
         let with = |what: &str, error: &(dyn Error + 'static)| {
-            format!("{what}: {}", client::error_chain(error))
+            format!("{what}: {}", stoa_client::error_chain(error))
         };
         match self {
             Self::Unshare => {
-                ::agent::rootless::unshare().map_err(|e| with("cannot create a user namespace", &e))
+                stoa_agent::rootless::unshare().map_err(|e| with("cannot create a user namespace", &e))
             }
             Self::Prepare => {
-                let features = ::agent::host_features();
+                let features = stoa_agent::host_features();
                 if !(features.mounts && features.overlay) {
                     return Err("a user namespace cannot mount overlayfs here, which needs Linux 5.12 or newer".to_owned());
                 }
-                ::agent::prepare_bridge_namespace()
+                stoa_agent::prepare_bridge_namespace()
                     .map_err(|e| with("cannot set up a network namespace", &e))
             }
-            Self::Reset(dir) => ::agent::reset(Path::new(dir), ResetVolumes::Keep)
-                .map_err(|e| client::error_chain(&e)),
-            Self::Remove(dir) => ::agent::remove_tree(Path::new(dir)).map_err(|e| e.to_string()),
+            Self::Reset(dir) => stoa_agent::reset(Path::new(dir), ResetVolumes::Keep)
+                .map_err(|e| stoa_client::error_chain(&e)),
+            Self::Remove(dir) => stoa_agent::remove_tree(Path::new(dir)).map_err(|e| e.to_string()),
         }
     }
 }
@@ -50,7 +50,7 @@ impl HolderRequest {
 pub(super) fn serve() -> io::Result<()> {
     for line in io::stdin().lines() {
         let request: HolderRequest =
-            manifests::codec::from_str(&line?).map_err(io::Error::other)?;
+            stoa_manifests::codec::from_str(&line?).map_err(io::Error::other)?;
         writeln!(
             io::stdout(),
             "{}",

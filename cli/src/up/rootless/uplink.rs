@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::{env, io};
 
-use ::agent::rootless::UPLINK_NETWORK;
+use stoa_agent::rootless::UPLINK_NETWORK;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::up::child::ChildCommand;

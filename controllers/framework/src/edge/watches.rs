@@ -1,6 +1,6 @@
 //! The watches of the further kinds that a scheduler has asked for.
 
-use client::{ApiRequestError, ListWatchUpdate, ObjectSource, ObjectWatcher};
+use stoa_client::{ApiRequestError, ListWatchUpdate, ObjectSource, ObjectWatcher};
 use futures::stream::{self, BoxStream, StreamExt};
 use kube::Client;
 use kube::core::DynamicObject;

@@ -1,7 +1,7 @@
 //! The part of a [`Round`] that is about gangs, watched objects and preemption costs.
 
 use kube::ResourceExt;
-use manifests::kinds::{PREEMPTION_COST_ANNOTATION, TaskGroup};
+use stoa_manifests::kinds::{PREEMPTION_COST_ANNOTATION, TaskGroup};
 
 use super::Round;
 use crate::WatchableObject;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client::FailureStatus;
+use stoa_client::FailureStatus;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use manifests::accept::GangId;
-use manifests::kinds::{AgentChoice, Task};
+use stoa_manifests::accept::GangId;
+use stoa_manifests::kinds::{AgentChoice, Task};
 
 use super::{DriverSession, WATCH_TIMEOUT, has_passed, progress};
 use crate::request::{DriverRequest, LocatedRefusal, PlannedChoice};

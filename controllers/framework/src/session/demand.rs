@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::accept::PlacementScores;
-use manifests::kinds::Framework;
+use stoa_manifests::accept::PlacementScores;
+use stoa_manifests::kinds::Framework;
 use serde_json::{Value, json};
 
 use super::{HOLD, has_passed};

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::FailureStatus;
+use stoa_client::FailureStatus;
 use jiff::{SignedDuration, Timestamp};
 use kube::{Resource, ResourceExt};
-use manifests::accept::GangId;
-use manifests::bundle::TransactionVerb;
-use manifests::kinds::Framework;
+use stoa_manifests::accept::GangId;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::kinds::Framework;
 
 use super::{DriverSession, has_passed, progress};
 use crate::request::{DriverRequest, LocatedRefusal};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use manifests::accept::{FreeCapacity, PlacementScores};
-use manifests::kinds::{AgentChoice, Offer, OfferSpec, Task};
+use stoa_manifests::accept::{FreeCapacity, PlacementScores};
+use stoa_manifests::kinds::{AgentChoice, Offer, OfferSpec, Task};
 use serde_json::json;
 
 use super::demand::RoundDemand;

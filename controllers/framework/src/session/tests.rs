@@ -1,8 +1,8 @@
 //! Rounds of a first-fit scheduler on given objects.
 
-use client::FailureStatus;
-use manifests::codec::from_value;
-use manifests::kinds::{GroupPlacement, ReservationSpec, VolumeSpec};
+use stoa_client::FailureStatus;
+use stoa_manifests::codec::from_value;
+use stoa_manifests::kinds::{GroupPlacement, ReservationSpec, VolumeSpec};
 use serde_json::{Value, json};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! How a session follows the further kinds that its scheduler watches.
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use kube::core::DynamicObject;
 
 use super::DriverSession;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Resource, ResourceExt};
-use manifests::accept::WaitReasons;
-use manifests::bundle::TransactionVerb;
-use manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, Reservation, ReservationSpec, Task};
+use stoa_manifests::accept::WaitReasons;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, Reservation, ReservationSpec, Task};
 use serde_json::{Value, json};
 
 use super::{DriverSession, REFUSAL_MEMORY, has_passed};

@@ -1,6 +1,6 @@
 //! A scheduler that chooses agents, watches ConfigMaps and sets preemption costs, and the API's new types.
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use stoa_framework::k8s_openapi::api::core::v1::ConfigMap;
 use stoa_framework::kinds::gpu::{GpuCard, GpuHealth, GpuSelector};
 use stoa_framework::kinds::ingress_parameters::{

@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use client::{ApiRequestError, Backoff, error_chain};
+use stoa_client::{ApiRequestError, Backoff, error_chain};
 use kube::Client;
-use log_throttle::LogThrottle;
-use manifests::kinds::agent_group::AgentToken;
-use manifests::resources::{GPUS, ResourceList};
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::kinds::agent_group::AgentToken;
+use stoa_manifests::resources::{GPUS, ResourceList};
 
 use super::command::{self, CommandControl};
 use super::lender::Lender;
@@ -128,7 +128,7 @@ impl GroupHosts {
         loop {
             let request = http::Request::post(format!("/apis/stoa.dev/v1/agents/{name}/token"));
             let request = request.body(Vec::new()).map_err(kube::Error::HttpError)?;
-            match in_time(client::request::<AgentToken>(&self.home, request)).await {
+            match in_time(stoa_client::request::<AgentToken>(&self.home, request)).await {
                 Err(error) if error.is_transient() => backoff.sleep().await,
                 outcome => return outcome.map(|response| response.status.token),
             }

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::{Api, ApiRequestError};
+use stoa_client::{Api, ApiRequestError};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Client, ResourceExt};
-use manifests::explain::Cause;
-use manifests::kinds::Task;
-use manifests::kinds::agent_group::HostProvisioning;
+use stoa_manifests::explain::Cause;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::agent_group::HostProvisioning;
 
 use super::hosts::in_time;
 use crate::lent_pod::{GROUP_UID_LABEL, lent_host};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use client::{
+use stoa_client::{
     Api, ApiRequestError, Backoff, ListWatchUpdate, ObjectWatcher, Reflector, error_chain,
 };
 use kube::api::{Patch, PatchParams};
 use kube::{Client, ResourceExt};
-use manifests::kinds::{Agent, AgentGroup};
+use stoa_manifests::kinds::{Agent, AgentGroup};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -127,7 +127,7 @@ impl ProvisionService {
         let holder = format!(
             "{host_name}/{}/{:04x}",
             std::process::id(),
-            client::random_u64() & 0xffff
+            stoa_client::random_u64() & 0xffff
         );
         let has_lender = matches!(provider, HostProvider::Lender(_));
         let group = (group.name_any(), group.uid().unwrap_or_default());

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::report::{ReplayReport, ReportSample};
 use super::to_f64;

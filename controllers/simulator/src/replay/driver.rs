@@ -6,14 +6,14 @@ pub(super) mod what_if;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controllers::core::{ControllerCore, CoreSettings};
-use controllers::effect::{BatchResponse, Effect};
-use controllers::event::Event;
-use controllers::model::{NamespaceContents, ObjectKey, OwnerRef};
-use controllers::object_cache::{ListWatchEvent, WatchedEvent};
-use controllers::time::UnixMillis;
-use manifests::bundle::TransactionOperation;
-use manifests::duration::Span;
+use stoa_controllers::core::{ControllerCore, CoreSettings};
+use stoa_controllers::effect::{BatchResponse, Effect};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{NamespaceContents, ObjectKey, OwnerRef};
+use stoa_controllers::object_cache::{ListWatchEvent, WatchedEvent};
+use stoa_controllers::time::UnixMillis;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::duration::Span;
 use serde_json::{Value, json};
 
 use self::schedulers::ReplaySchedulers;

@@ -1,8 +1,8 @@
 //! `DurationRange`: a duration, or a range over which the durations of many tasks are spread
 //! evenly.
 
-use manifests::codec;
-use manifests::duration::Span;
+use stoa_manifests::codec;
+use stoa_manifests::duration::Span;
 use serde::Deserialize;
 use serde_json::Value;
 

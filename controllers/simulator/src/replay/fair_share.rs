@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use controllers::ledger::self_and_ancestors;
-use controllers::model::ObjectName;
+use stoa_controllers::ledger::self_and_ancestors;
+use stoa_controllers::model::ObjectName;
 
 /// The allocation and demand of a pool's own frameworks, as shares of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

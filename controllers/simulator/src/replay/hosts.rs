@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controllers::model::ObjectKey;
-use controllers::txn;
-use manifests::codec;
-use manifests::kinds::agent_group::{HostState, LEASE_MS};
-use manifests::kinds::{Agent, AgentGroup, AgentPhase};
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::agent_group::{HostState, LEASE_MS};
+use stoa_manifests::kinds::{Agent, AgentGroup, AgentPhase};
 use serde_json::json;
 
 use super::report::AgentGroupReport;
@@ -112,7 +112,7 @@ impl ReplayHosts {
                 .map(|agent| &agent["spec"]["group"]["resources"]);
             let ready = json!({"status": {
                 "phase": AgentPhase::Ready, "allocatable": resources,
-                "abilities": manifests::kinds::AbilitySet::default().missing_names(),
+                "abilities": stoa_manifests::kinds::AbilitySet::default().missing_names(),
             }});
             server.patch("agents", &key, &ready).ok();
         }

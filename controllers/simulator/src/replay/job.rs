@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use controllers::model::{ObjectKey, ObjectName};
-use manifests::duration::Span;
-use manifests::kinds::API_VERSION;
+use stoa_controllers::model::{ObjectKey, ObjectName};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 
 /// Maximum number of tasks in a TaskGroup, as in its schema.

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use controllers::model::{ObjectKey, ObjectName};
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_controllers::model::{ObjectKey, ObjectName};
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::meter::share;
 use super::report::{JobWaitReport, LargeJobsReport, ReportSample};

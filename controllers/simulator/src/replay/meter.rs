@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use controllers::model::{ObjectKey, ObjectName};
-use controllers::object_cache::ObjectCache;
-use manifests::duration::Span;
-use manifests::resources::{Ratio, Resources};
+use stoa_controllers::model::{ObjectKey, ObjectName};
+use stoa_controllers::object_cache::ObjectCache;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::{Ratio, Resources};
 
 use super::fair_share::{PoolShareSettings, PoolUsage, fair_shares, jain_index};
 use super::job_waits::JobWaits;

@@ -23,12 +23,12 @@ mod schedulers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controllers::model::ObjectKey;
-use manifests::codec;
-use manifests::decode::{self, ManifestDocument, ManifestProblem};
-use manifests::dependency::{After, WorkKind};
-use manifests::duration::Span;
-use manifests::kinds::{API_VERSION, AgentGroup};
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::codec;
+use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
+use stoa_manifests::dependency::{After, WorkKind};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{API_VERSION, AgentGroup};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 use serde::Serialize;
 
 use super::plan::SchedulerModel;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::report::ReportSample;
 use super::to_f64;

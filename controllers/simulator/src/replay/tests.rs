@@ -1,6 +1,6 @@
 //! End-to-end tests of simulations and their reports.
 
-use manifests::decode::decode;
+use stoa_manifests::decode::decode;
 
 use super::report::ReportTaskCounts;
 use super::*;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use controllers::model::ObjectName;
-use manifests::duration::Span;
+use stoa_controllers::model::ObjectName;
+use stoa_manifests::duration::Span;
 
 use super::report::WaitStats;
 

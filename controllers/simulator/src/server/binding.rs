@@ -1,12 +1,12 @@
 //! The server model's `binding` and `choice` subresources.
 
-use controllers::effect::WriteRejection;
-use controllers::model::{AGENT_FINALIZER, ObjectKey};
-use manifests::codec;
-use manifests::kinds::{ChoiceRequest, RunTerms, Task, TaskSpec};
-use manifests::lifecycle::{self, TaskState};
-use manifests::ports::{self, TaskAllocation};
-use manifests::resources::Ranges;
+use stoa_controllers::effect::WriteRejection;
+use stoa_controllers::model::{AGENT_FINALIZER, ObjectKey};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{ChoiceRequest, RunTerms, Task, TaskSpec};
+use stoa_manifests::lifecycle::{self, TaskState};
+use stoa_manifests::ports::{self, TaskAllocation};
+use stoa_manifests::resources::Ranges;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

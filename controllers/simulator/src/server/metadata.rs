@@ -1,8 +1,8 @@
 //! The metadata that the server model reads, of objects of any kind.
 
-use controllers::effect::WriteRejection;
-use controllers::model::ObjectKey;
-use manifests::codec;
+use stoa_controllers::effect::WriteRejection;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::codec;
 use serde::Deserialize;
 use serde_json::Value;
 

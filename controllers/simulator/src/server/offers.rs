@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::FailureStatus;
-use controllers::effect::WriteRejection;
-use controllers::model::{AGENT_FINALIZER, ObjectKey};
-use controllers::txn;
-use manifests::accept::{
+use stoa_client::FailureStatus;
+use stoa_controllers::effect::WriteRejection;
+use stoa_controllers::model::{AGENT_FINALIZER, ObjectKey};
+use stoa_controllers::txn;
+use stoa_manifests::accept::{
     LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask, check_reservation,
 };
-use manifests::bundle::TransactionOperation;
-use manifests::kinds::{OfferSpec, Process, RunTerms, Task, TaskStatus};
-use manifests::lifecycle::{self, TaskState};
-use manifests::resources::{Ranges, ResourceList, Resources};
-use manifests::{codec, ports};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::kinds::{OfferSpec, Process, RunTerms, Task, TaskStatus};
+use stoa_manifests::lifecycle::{self, TaskState};
+use stoa_manifests::resources::{Ranges, ResourceList, Resources};
+use stoa_manifests::{codec, ports};
 use serde_json::{Value, json};
 
 use super::{ServerModel, check_preconditions, invalid, key_of, rejection, waiting};

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use controllers::model::ObjectKey;
-use manifests::accept::{LaunchRefusal, LaunchReview, RefusalCause, ReviewedTask};
-use manifests::codec;
-use manifests::lifecycle::TaskState;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::accept::{LaunchRefusal, LaunchReview, RefusalCause, ReviewedTask};
+use stoa_manifests::codec;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::ServerModel;

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use client::ListWatchUpdate;
-use controllers::effect::WriteRejection;
-use controllers::event::Event;
-use controllers::model::ObjectKey;
-use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use stoa_client::ListWatchUpdate;
+use stoa_controllers::effect::WriteRejection;
+use stoa_controllers::event::Event;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use serde_json::Value;
 
 use super::invalid;

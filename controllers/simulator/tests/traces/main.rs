@@ -1,8 +1,8 @@
 //! Replays small traces in each format and spelling, and checks the reports.
 #![expect(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
-use manifests::decode::decode;
-use simulator::replay::{self, ReplayPlan, ReplayReport, TraceFormat, TraceReader};
+use stoa_manifests::decode::decode;
+use stoa_simulator::replay::{self, ReplayPlan, ReplayReport, TraceFormat, TraceReader};
 
 const GOOGLE_HEADER: &str =
     "time,missing,job,index,host,event,user,class,priority,cpus,memory,disk,different";

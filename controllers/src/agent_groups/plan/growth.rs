@@ -1,6 +1,6 @@
 //! Chooses the group from which a plan gets a further agent.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{CapacityPlanner, ClassProgress, TemplateMismatch};
 use crate::agent_groups::demand::Sharing;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{CapacityPlanner, ClassProgress, GroupOutcome};
 use crate::agent_groups::slot::{PlanSlot, SlotOrigin};

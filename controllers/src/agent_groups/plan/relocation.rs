@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::agent_group::HostProvisioning;
+use stoa_manifests::kinds::agent_group::HostProvisioning;
 
 use super::{CapacityPlanner, ClassProgress};
 use crate::agent_groups::demand::Sharing;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::{ExternalFrameworks, OfferRecipient};
 use crate::allocator::accounts::Accounts;

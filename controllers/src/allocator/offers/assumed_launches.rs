@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::OfferTracker;
 use crate::allocator::accounts::Accounts;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::{Maintenance, OfferSpec, OfferedReservation, OfferedVolume, VolumeSpec};
-use manifests::resources::Resources;
+use stoa_manifests::kinds::{Maintenance, OfferSpec, OfferedReservation, OfferedVolume, VolumeSpec};
+use stoa_manifests::resources::Resources;
 use smol_str::format_smolstr;
 
 use super::{OfferContext, OfferTracker};

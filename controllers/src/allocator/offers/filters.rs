@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::ResourceSource;
 use crate::model::{ObjectKey, ObjectName};
@@ -212,7 +212,7 @@ fn covers(declined: &Resources, other_ports: u32, offered: &Resources) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::kinds::{OfferOutcome, OfferPhase};
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{OfferOutcome, OfferPhase};
+use stoa_manifests::resources::Resources;
 
 use super::{OfferContext, OfferTracker};
 use crate::allocator::accounts::Accounts;

@@ -3,8 +3,8 @@
 //! To rescind an offer is to delete its object. The framework's accept may commit first, so the offer
 //! stays charged until the outcome is known.
 
-use manifests::duration::Span;
-use manifests::kinds::OfferOutcome;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::OfferOutcome;
 
 use super::OfferTracker;
 use super::lifecycle::MIN_FILTER;

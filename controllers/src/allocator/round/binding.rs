@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use manifests::kinds::RunTime;
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::kinds::RunTime;
+use stoa_manifests::resources::{Ranges, Resources};
 
 use super::AllocationRound;
 use super::displace::ChosenAgent;

@@ -4,7 +4,7 @@
 //! fits nowhere, or others would take the capacity first. Its turn then comes as an offer, because that keeps the
 //! capacity until the scheduler has responded.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::AllocationRound;
 use super::binding::{BindContext, BindFailure, PlacementCause};

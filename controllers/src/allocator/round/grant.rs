@@ -4,7 +4,7 @@
 
 use std::ops::Bound;
 
-use manifests::resources::{CPUS, Milli, Ranges, Resources};
+use stoa_manifests::resources::{CPUS, Milli, Ranges, Resources};
 
 use super::AllocationRound;
 use crate::allocator::externals::OfferRecipient;
@@ -441,7 +441,7 @@ pub(super) fn slice_ports(total: &Resources, free: &Resources) -> Ranges {
 
 #[cfg(test)]
 mod tests {
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 //!   them. A slow scheduler then has the time to use the other half. If it declines that, it gets all at
 //!   once, because a decline filter covers only what was declined.
 
-use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
+use stoa_manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
 
 use super::AllocationRound;
 use crate::allocator::externals::OfferRecipient;

@@ -3,7 +3,7 @@
 //! The ledger has them as a resource of their own. A task or offer gets them instead of ordinary
 //! CPUs, and its other resources are charged as usual.
 
-use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
+use stoa_manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
 
 use super::AllocationRound;
 use super::grant::slice_ports;

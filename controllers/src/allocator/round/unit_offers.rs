@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::Preemption;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::Preemption;
+use stoa_manifests::resources::Resources;
 
 use super::AllocationRound;
 use super::binding::{BindContext, BindFailure, PlacementCause};

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::accept::{AgentScore, FreeCapacity, PoolHeadroom};
-use manifests::resources::{CPUS, Milli, Resources, amount_text};
+use stoa_manifests::accept::{AgentScore, FreeCapacity, PoolHeadroom};
+use stoa_manifests::resources::{CPUS, Milli, Resources, amount_text};
 
 use super::ScoreClass;
 use super::scorer::ClassScorer;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::accept::{AgentScore, CostStep};
+use stoa_manifests::accept::{AgentScore, CostStep};
 
 use super::ScoreClass;
 use crate::allocator::{CheckedLaunch, LaunchObstacle};

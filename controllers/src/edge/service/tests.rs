@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
-use manifests::bundle::{Transaction, TransactionGuard, TransactionTarget};
+use stoa_manifests::bundle::{Transaction, TransactionGuard, TransactionTarget};
 use serde_json::{Value, json};
 
 use super::*;

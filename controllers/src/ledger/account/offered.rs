@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use super::{AgentAccount, AgentLoad};
 

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use manifests::ports::HostPortRequest;
-use manifests::resources::{Ranges, Resources};
+use stoa_manifests::ports::HostPortRequest;
+use stoa_manifests::resources::{Ranges, Resources};
 
 use super::{AgentAccount, ChargeOwner, union_all};
 use crate::ledger::ResourceSource;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{AgentAccount, ChargeOwner};
 use crate::ledger::ResourceSource;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use manifests::kinds::HOST_TOPOLOGY_KEYS;
+use stoa_manifests::kinds::HOST_TOPOLOGY_KEYS;
 
 use super::{AffinityProfile, TopologyCounts, TopologyRule};
 use crate::ledger::{AffinityViolation, Ledger};

@@ -2,7 +2,7 @@
 //! allow or forbid that work is moved, and the one that says which work yields first.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::kinds::PREEMPTION_COST_ANNOTATION;
+use stoa_manifests::kinds::PREEMPTION_COST_ANNOTATION;
 
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 

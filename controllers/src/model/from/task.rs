@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::dependency::DependencyState;
-use manifests::duration::Span;
-use manifests::explain::Explanation;
-use manifests::kinds::{self, AbilitySet, RestartPolicy};
-use manifests::lifecycle;
-use manifests::ports::{HostPortRequest, HostSocket};
-use manifests::resources::{ResourceList, Resources};
-use manifests::workload::INDEX_FAILURES_KEY;
+use stoa_manifests::dependency::DependencyState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::{self, AbilitySet, RestartPolicy};
+use stoa_manifests::lifecycle;
+use stoa_manifests::ports::{HostPortRequest, HostSocket};
+use stoa_manifests::resources::{ResourceList, Resources};
+use stoa_manifests::workload::INDEX_FAILURES_KEY;
 
 use super::disruption::preemption_cost;
 use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
@@ -350,7 +350,7 @@ fn started_at(status: &kinds::TaskStatus, now: UnixMillis) -> UnixMillis {
 
 /// The server removes a Pod's task itself, so the garbage collector must not see that owner.
 fn hide_pod_owner(metadata: &mut ObjectMeta, spec: &kinds::TaskSpec) {
-    if spec.pod.is_some() && !manifests::derived::is_run_record(metadata) {
+    if spec.pod.is_some() && !stoa_manifests::derived::is_run_record(metadata) {
         metadata.owner_references = None;
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::kinds::{PodGang, TaskSpec};
-use manifests::selector::selector_of;
+use stoa_manifests::kinds::{PodGang, TaskSpec};
+use stoa_manifests::selector::selector_of;
 
 use crate::model::task::JOB_UID_LABEL;
 

@@ -1,6 +1,6 @@
 //! What only the queue of an external framework needs: changing demands, and its order as a list.
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::{ClassDemand, FrameworkQueue};
 use crate::queue::TaskClass;

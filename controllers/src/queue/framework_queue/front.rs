@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
-use manifests::kinds::PodGang;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::PodGang;
 
 use super::{ClassDemand, FrameworkQueue};
 use crate::model::ObjectKey;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::{GroupPlacement, PodGang};
+use stoa_manifests::kinds::{GroupPlacement, PodGang};
 
 use super::FrameworkQueue;
 use crate::model::{CachedTask, ObjectKey, offerable_size};

@@ -1,8 +1,8 @@
 //! The conditions of a bound claim. Each is present only while it is true.
 
-use manifests::bundle::TransactionOperation;
-use manifests::kinds::VolumeStatus;
-use manifests::storage::{self, FILLING_UP};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::kinds::VolumeStatus;
+use stoa_manifests::storage::{self, FILLING_UP};
 use serde_json::json;
 
 use super::CachedClaim;

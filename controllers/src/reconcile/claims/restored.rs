@@ -1,7 +1,7 @@
 //! The warning for a claim that may not get its data back after a restore.
 
 use kube::ResourceExt;
-use manifests::storage::{self, BIND_COMPLETED_ANNOTATION};
+use stoa_manifests::storage::{self, BIND_COMPLETED_ANNOTATION};
 
 use super::{CachedClaim, event};
 use crate::effect::EventRecord;

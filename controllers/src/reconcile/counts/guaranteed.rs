@@ -4,8 +4,8 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use manifests::condition::Condition;
-use manifests::resources::Resources;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedPool, ObjectName};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use manifests::kinds::Scheduler;
+use stoa_manifests::kinds::Scheduler;
 
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::ObjectDelta;

@@ -1,8 +1,8 @@
 //! The status of a pool: its allocation and counts, and the sums that change with time.
 
-use manifests::condition;
-use manifests::duration::Span;
-use manifests::kinds::ResourcePoolStatus;
+use stoa_manifests::condition;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::ResourcePoolStatus;
 use serde_json::json;
 
 use super::guaranteed::UnmetGuarantees;

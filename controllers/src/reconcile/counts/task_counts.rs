@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedTask, ObjectKey, ObjectName};

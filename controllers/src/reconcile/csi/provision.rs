@@ -10,13 +10,13 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::csi::{
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::csi::{
     self, METADATA_PARAMETERS, PROVISIONER_ANNOTATIONS, PROVISIONING_ANNOTATION, RESERVED_PREFIX,
     SELECTED_NODE_ANNOTATION,
 };
-use manifests::kinds::{CsiVolumeSpec, VolumeObject, VolumeSpec};
-use manifests::storage::{
+use stoa_manifests::kinds::{CsiVolumeSpec, VolumeObject, VolumeSpec};
+use stoa_manifests::storage::{
     self, PROVISIONED_BY_ANNOTATION, STORAGE, VOLUME_NAMESPACE, VOLUME_SIZE_MIN,
 };
 use serde_json::{Value, json};

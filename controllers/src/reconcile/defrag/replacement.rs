@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use manifests::duration::Span;
-use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 use serde_json::json;
 
 use crate::model::ObjectName;

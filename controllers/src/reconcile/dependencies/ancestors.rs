@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::workload::IndexSet;
+use stoa_manifests::workload::IndexSet;
 
 use super::work::{Work, WorkKey, WorkProgress};
 use crate::object_cache::ObjectCache;

@@ -1,9 +1,9 @@
 //! Computes the conditions of a dependant, one for each parent.
 
-use manifests::condition::{self, Condition};
-use manifests::dependency::{Dependency, DependencyState, RequiredEnd};
-use manifests::explain::Explanation;
-use manifests::workload::blocking_cause;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::dependency::{Dependency, DependencyState, RequiredEnd};
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::workload::blocking_cause;
 use serde_json::json;
 
 use super::work::{Work, WorkProgress};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use super::work::WorkKey;
 use crate::model::ObjectName;
@@ -71,7 +71,7 @@ impl DependantDebounce {
 
 #[cfg(test)]
 mod tests {
-    use manifests::dependency::WorkKind;
+    use stoa_manifests::dependency::WorkKind;
 
     use super::*;
     use crate::model::ObjectKey;

@@ -1,8 +1,8 @@
 //! `Work`: a cached Task, TaskGroup or Job, as a parent or a dependant.
 
-use manifests::dependency::{Dependency, DependencyState, RequiredEnd, WorkKind};
-use manifests::lifecycle::TaskState;
-use manifests::workload::{IndexSet, blocking_cause};
+use stoa_manifests::dependency::{Dependency, DependencyState, RequiredEnd, WorkKind};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{IndexSet, blocking_cause};
 
 use crate::model::{
     CachedGroup, CachedJob, CachedMeta, CachedTask, Dependant, NextRunCause, ObjectKey, ObjectRef,

@@ -1,9 +1,9 @@
 //! Decides what happens to each task on an agent that is being drained.
 
 use k8s_openapi::api::core::v1::Taint;
-use manifests::duration::Span;
-use manifests::kinds::AgentPhase;
-use manifests::kinds::recovery::HoldScope;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::recovery::HoldScope;
 
 use super::transitions;
 use crate::evict::restarts_elsewhere;

@@ -1,7 +1,7 @@
 //! The `Drained` condition: a drain's progress and what blocks it.
 
-use manifests::condition::{self, Condition};
-use manifests::kinds::agent::DRAINED;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::agent::DRAINED;
 
 use super::decision::DrainBlocker;
 use super::transitions::{active_drain, agent_event};

@@ -1,6 +1,6 @@
 //! Tests when drains start and end, and what happens to the tasks.
 
-use manifests::kinds::{self, Afterwards};
+use stoa_manifests::kinds::{self, Afterwards};
 use serde_json::{Value, json};
 
 use super::decision::{DrainBlocker, DrainDecision, decide};

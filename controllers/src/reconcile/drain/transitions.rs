@@ -3,9 +3,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Taint;
-use manifests::duration::Span;
-use manifests::kinds::recovery::HoldScope;
-use manifests::kinds::{Afterwards, Drain, Maintenance};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::kinds::{Afterwards, Drain, Maintenance};
 use serde_json::{Value, json};
 
 use super::taints;

@@ -107,7 +107,7 @@ pub(super) fn displaced_frameworks(cache: &ObjectCache, namespace: &str) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds;
+    use stoa_manifests::kinds;
     use serde_json::{Value, json};
 
     use super::*;

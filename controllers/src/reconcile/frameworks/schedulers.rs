@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::ResourceExt;
-use manifests::bundle::TransactionOperation;
-use manifests::duration::Span;
-use manifests::kinds::Scheduler;
-use manifests::kinds::framework::{RELEASE_ANNOTATION, ReleaseReason, SCHEDULER_LEASE_PREFIX};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Scheduler;
+use stoa_manifests::kinds::framework::{RELEASE_ANNOTATION, ReleaseReason, SCHEDULER_LEASE_PREFIX};
 
 use crate::model::{CachedFramework, ObjectKey, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta, object_ref};

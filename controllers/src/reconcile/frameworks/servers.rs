@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use crate::model::RawObject;
 use crate::object_cache::ObjectDelta;

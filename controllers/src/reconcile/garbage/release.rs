@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::duration::Span;
-use manifests::storage::CLAIM_FINALIZER;
+use stoa_manifests::duration::Span;
+use stoa_manifests::storage::CLAIM_FINALIZER;
 
 use super::{GarbageCollector, is_foreground_deleting, reconcile_write, writes};
 use crate::effect::WriteOutcome;

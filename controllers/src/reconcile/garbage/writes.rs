@@ -1,9 +1,9 @@
 //! Builds the garbage collector's write operations.
 
-use client::recorder::{EventReport, event_operation, event_source, object_reference};
+use stoa_client::recorder::{EventReport, event_operation, event_source, object_reference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::wire::DELETING_CONTROLLER;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::wire::DELETING_CONTROLLER;
 use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectRef};

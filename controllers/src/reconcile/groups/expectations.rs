@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use client::transaction::WrittenObject;
-use manifests::lifecycle::TaskState;
+use stoa_client::transaction::WrittenObject;
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::effect::WriteOutcome;
 use crate::model::{CachedGroup, CachedTask, ObjectKey};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::{GroupMember, MemberStatus};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{GroupMember, MemberStatus};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::expectations::GroupExpectations;
 use super::status::CREATED;

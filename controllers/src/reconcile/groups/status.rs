@@ -11,10 +11,10 @@
 //! a member waits for an agent. Both change together with the member counts, so they add no write.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
-use manifests::condition::{self, Condition};
-use manifests::dependency::DependencyState;
-use manifests::kinds::TaskGroupStatus;
-use manifests::lifecycle::{
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::dependency::DependencyState;
+use stoa_manifests::kinds::TaskGroupStatus;
+use stoa_manifests::lifecycle::{
     RECONCILING, STALLED, TaskState, progress_condition, terminal_conditions,
 };
 use serde_json::json;

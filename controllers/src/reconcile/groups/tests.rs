@@ -1,8 +1,8 @@
 //! Tests the writes for groups with members in every state.
 
-use manifests::duration::Span;
-use manifests::kinds::GroupMember;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::GroupMember;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::GroupReconciler;

@@ -1,9 +1,9 @@
 //! Builds the writes that make a group's tasks match its spec.
 
-use manifests::bundle::TransactionOperation;
-use manifests::kinds::PodGang;
-use manifests::kinds::group::MEMBER_SUBRESOURCE;
-use manifests::kinds::{API_VERSION, MemberStatus};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::kinds::PodGang;
+use stoa_manifests::kinds::group::MEMBER_SUBRESOURCE;
+use stoa_manifests::kinds::{API_VERSION, MemberStatus};
 use serde_json::json;
 
 use super::members::{MemberAction, MemberDiff, MemberPhase};

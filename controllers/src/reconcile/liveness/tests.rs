@@ -1,7 +1,7 @@
 //! Phases and timeouts of agents.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{self, AgentSpec, AgentStatus};
+use stoa_manifests::kinds::{self, AgentSpec, AgentStatus};
 
 use super::*;
 use crate::object_cache::{ListWatchEvent, WatchedEvent};

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Taint;
-use manifests::kinds::agent::UNREACHABLE_TAINT;
-use manifests::kinds::recovery::HoldScope;
-use manifests::kinds::{GroupPlacement, Scheduler};
-use manifests::lifecycle::{TaskState, UnreachableTimeout};
-use manifests::workload::JOB_FINALIZER;
+use stoa_manifests::kinds::agent::UNREACHABLE_TAINT;
+use stoa_manifests::kinds::recovery::HoldScope;
+use stoa_manifests::kinds::{GroupPlacement, Scheduler};
+use stoa_manifests::lifecycle::{TaskState, UnreachableTimeout};
+use stoa_manifests::workload::JOB_FINALIZER;
 
 use super::is_withheld;
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};

@@ -1,6 +1,6 @@
 //! `ReplacementRateLimiter`: limits how fast the tasks of lost hosts are replaced.
 
-use manifests::duration::Span;
+use stoa_manifests::duration::Span;
 
 use crate::time::UnixMillis;
 

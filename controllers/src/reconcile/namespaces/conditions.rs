@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Namespace;
-use manifests::codec;
-use manifests::condition::{self, Condition};
-use manifests::storage::CLAIM_FINALIZER;
+use stoa_manifests::codec;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::storage::CLAIM_FINALIZER;
 use serde_json::json;
 
 use crate::model::{

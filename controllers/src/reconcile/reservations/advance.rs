@@ -16,7 +16,7 @@ mod fit;
 mod handover;
 mod quota;
 
-use manifests::kinds::{AgentPhase, PlannedAgent, ReservationStatus};
+use stoa_manifests::kinds::{AgentPhase, PlannedAgent, ReservationStatus};
 
 use self::fit::BookingFit;
 pub(in crate::reconcile) use self::fit::displaced_start;

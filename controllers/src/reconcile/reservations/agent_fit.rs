@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::AgentPhase;
-use manifests::resources::{ResourceShortfall, Resources};
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::resources::{ResourceShortfall, Resources};
 
 use super::nested::ReservationOrigin;
 use super::obstacle::ReservationObstacle;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use manifests::explain::Explanation;
-use manifests::kinds::{AgentPhase, ReservationStatus};
+use stoa_manifests::explain::Explanation;
+use stoa_manifests::kinds::{AgentPhase, ReservationStatus};
 
 use super::advance::{self, displacing_booking};
 use super::agent_fit::{self, ReservationShortfall};

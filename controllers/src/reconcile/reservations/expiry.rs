@@ -1,8 +1,8 @@
 //! Reservation expiry (`spec.expiresAt`).
 
-use manifests::condition::{self, Condition};
-use manifests::duration::Span;
-use manifests::kinds::recovery::RecoveryStatus;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::recovery::RecoveryStatus;
 
 use super::report::reservation_event;
 use crate::effect::EventRecord;

@@ -1,7 +1,7 @@
 //! `ReservationHeadroom`: checks a reservation against the limits of its pool and that pool's
 //! ancestors.
 
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::resources::{Milli, Resources};
 
 use super::agent_fit::foreign_tasks;
 use super::obstacle::ReservationObstacle;

@@ -1,6 +1,6 @@
 //! `ReservationObstacle`: why an agent cannot hold a reservation, and its text.
 
-use manifests::resources::{ResourceShortfall, amount_text};
+use stoa_manifests::resources::{ResourceShortfall, amount_text};
 
 use crate::fairness::LimitExceeded;
 use crate::model::{ObjectKey, Period};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::condition::{self, Condition};
-use manifests::kinds::{PlannedAgent, ReservationStatus};
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::{PlannedAgent, ReservationStatus};
 use serde_json::json;
 
 use super::choice::ReservationChoice;

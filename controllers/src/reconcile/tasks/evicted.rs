@@ -1,8 +1,8 @@
 //! Sets the final status of evicted tasks that do not restart. The agent only knows that the run
 //! was stopped; the controllers know why.
 
-use manifests::bundle::TransactionOperation;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::json;
 
 use crate::model::CachedTask;

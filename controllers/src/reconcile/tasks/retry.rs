@@ -1,7 +1,7 @@
 //! Retries: requeues a task whose run has ended, if another attempt follows.
 
-use manifests::bundle::TransactionOperation;
-use manifests::lifecycle::{self, AWAITS_OTHER_AGENT, SPEC_CHANGED, TaskState};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::lifecycle::{self, AWAITS_OTHER_AGENT, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask, StartOutcome};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::{Preemption, RunTime, Scheduler};
-use manifests::resources::{Ratio, Resources};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{Preemption, RunTime, Scheduler};
+use stoa_manifests::resources::{Ratio, Resources};
 
 use super::{BACKFILL_RUN, StarvationHolds, StarvedUnit};
 use crate::fairness::{Contender, Precedence, Shares};

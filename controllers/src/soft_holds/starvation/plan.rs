@@ -1,7 +1,7 @@
 //! `HoldPlanner`: which of the starved units get holds, and on which agents.
 
-use manifests::duration::Span;
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::resources::Resources;
 
 use super::{StarvedUnit, UNITS_MAX};
 use crate::fairness::Shares;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::kinds::{Framework, Scheduler};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{Framework, Scheduler};
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::ObjectVersions;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::workload::{IndexGroup, IndexSet};
+use stoa_manifests::workload::{IndexGroup, IndexSet};
 
 /// The number of most indexes is 0, which takes no space.
 #[derive(Debug, Default)]

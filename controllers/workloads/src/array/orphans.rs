@@ -1,7 +1,7 @@
 //! Releases the pilots that no array will record.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::workload::is_array;
+use stoa_manifests::workload::is_array;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};

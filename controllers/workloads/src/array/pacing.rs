@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::workload::IndexSet;
+use stoa_manifests::workload::IndexSet;
 
 use crate::controller::SyncContext;
 use crate::endpoint_task::{CachedPilot, EndpointTask};

@@ -5,9 +5,9 @@
 //! grants none.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::condition::Condition;
-use manifests::dependency::{DependencyState, job_awaits_parents, job_conditions};
-use manifests::workload::{ArrayProgress, IndexParent, IndexParentState, IndexSet, blocking_cause};
+use stoa_manifests::condition::Condition;
+use stoa_manifests::dependency::{DependencyState, job_awaits_parents, job_conditions};
+use stoa_manifests::workload::{ArrayProgress, IndexParent, IndexParentState, IndexSet, blocking_cause};
 
 use crate::cache::WorkloadCache;
 use crate::job::is_finished;

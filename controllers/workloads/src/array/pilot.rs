@@ -1,8 +1,8 @@
 //! `PilotDraft`: one pilot as the cache shows it, with the changes that a plan makes to it.
 
-use manifests::kinds::{PilotRange, PilotSpec, PilotStatus, RunningIndex};
-use manifests::lifecycle::TaskState;
-use manifests::workload::{INDEX_FAILURES_KEY, IndexSet};
+use stoa_manifests::kinds::{PilotRange, PilotSpec, PilotStatus, RunningIndex};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{INDEX_FAILURES_KEY, IndexSet};
 use serde_json::{Value, json};
 
 use crate::endpoint_task::{CachedPilot, EndpointTask};

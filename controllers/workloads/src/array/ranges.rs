@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::lifecycle::TaskState;
-use manifests::workload::IndexSet;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::IndexSet;
 
 use super::pilot::PilotDraft;
 use super::results::IndexResults;

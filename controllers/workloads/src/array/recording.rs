@@ -1,11 +1,11 @@
 //! `RowRecorder`: takes the reports of pilots into the results and the history of their array.
 
 use jiff::Timestamp;
-use manifests::kinds::TaskStatus;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::{RunResult, RunRow};
-use manifests::lifecycle::{AGENT_LOST, AGENT_REBOOTED, SPEC_CHANGED, TaskState};
-use manifests::workload::IndexSet;
+use stoa_manifests::kinds::TaskStatus;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::{RunResult, RunRow};
+use stoa_manifests::lifecycle::{AGENT_LOST, AGENT_REBOOTED, SPEC_CHANGED, TaskState};
+use stoa_manifests::workload::IndexSet;
 
 use super::pilot::PilotDraft;
 use super::results::IndexResults;

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, PodFailurePolicyRule};
-use manifests::kinds::run_table::{RunResult, RunRow};
-use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, REQUEUED, TaskState, is_success};
-use manifests::workload::{ArrayProgress, IndexSet, JobCancellation, rerun_indexes};
+use stoa_manifests::kinds::run_table::{RunResult, RunRow};
+use stoa_manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, REQUEUED, TaskState, is_success};
+use stoa_manifests::workload::{ArrayProgress, IndexSet, JobCancellation, rerun_indexes};
 
 use super::index_numbers::IndexNumbers;
 use crate::job::backoff::backoff_end;

@@ -2,8 +2,8 @@
 //! failure of the array.
 
 use jiff::Timestamp;
-use manifests::lifecycle::{HOST_FAILED, TaskState};
-use manifests::workload::PilotStartFailures;
+use stoa_manifests::lifecycle::{HOST_FAILED, TaskState};
+use stoa_manifests::workload::PilotStartFailures;
 
 use super::pilot::PilotDraft;
 use super::results::is_interruption;

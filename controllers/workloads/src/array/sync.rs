@@ -7,9 +7,9 @@ mod trailing;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use manifests::bundle::TransactionVerb;
-use manifests::lifecycle::TaskState;
-use manifests::workload::{
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{
     ArrayProgress, IndexSet, JobCancellation, PilotRangeRef, RERUN_INDEXES_ANNOTATION,
 };
 use serde_json::json;

@@ -6,9 +6,9 @@ mod pipeline;
 
 use std::collections::BTreeSet;
 
-use manifests::bundle::TransactionVerb;
-use manifests::lifecycle::TaskState;
-use manifests::stored_bytes::FULL_ANNOTATION;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::stored_bytes::FULL_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::{OrphanedPilotController, PilotTimeLimitController};

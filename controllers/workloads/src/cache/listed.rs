@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use client::list_decoder::{ListDecoder, VaryingField, decode_into};
+use stoa_client::list_decoder::{ListDecoder, VaryingField, decode_into};
 use kube::Resource;
-use manifests::codec;
+use stoa_manifests::codec;
 
 use super::{CachedObject, TypedObject};
 use crate::cached_pod::{CachedPod, SharedPodParts};

@@ -4,8 +4,8 @@
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodTemplateSpec, Taint,
 };
-use manifests::selector::{required_node_terms, tolerates};
-use manifests::workload::selects_node;
+use stoa_manifests::selector::{required_node_terms, tolerates};
+use stoa_manifests::workload::selects_node;
 
 use crate::cached_pod::CachedPod;
 use crate::pods;

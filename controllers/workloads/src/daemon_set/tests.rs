@@ -1,6 +1,6 @@
 //! Tests of the DaemonSet controller.
 
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
 
 use super::DaemonSetController;

@@ -20,7 +20,7 @@ const NOT_COPIED: [&str; 6] = [
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
-    manifests::restore::RECOUNT_ANNOTATION,
+    stoa_manifests::restore::RECOUNT_ANNOTATION,
 ];
 
 /// Annotations to add or replace.

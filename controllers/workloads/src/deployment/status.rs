@@ -1,6 +1,6 @@
 //! The status of a Deployment: the sums over its ReplicaSets, and its conditions.
 
-use health::{Health, PODS_HEALTHY};
+use stoa_health::{Health, PODS_HEALTHY};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{
     DeploymentCondition, DeploymentStatus, ReplicaSet, ReplicaSetStatus,

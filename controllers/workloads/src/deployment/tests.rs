@@ -1,7 +1,7 @@
 //! Tests of the Deployment controller.
 
 use jiff::SignedDuration;
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
 
 use super::DeploymentController;

@@ -6,10 +6,10 @@ mod adapters;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use client::Api;
-use client::recorder::EventReport;
-use client::transaction::PATH;
-use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
+use stoa_client::Api;
+use stoa_client::recorder::EventReport;
+use stoa_client::transaction::PATH;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
 use futures::StreamExt;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
@@ -17,10 +17,10 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::core::GroupVersionKind;
-use manifests::bundle::{
+use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
-use manifests::names;
+use stoa_manifests::names;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -276,7 +276,7 @@ impl AutoscalerClient {
         let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
         let request = http::Request::get(path).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
-        let response = client::request::<PodMetricsList>(&self.client, request);
+        let response = stoa_client::request::<PodMetricsList>(&self.client, request);
         let response = timeout(METRICS_TIMEOUT, response).await;
         let list = response.map_err(|error| error.to_string())?;
         Ok(list.map_err(describe)?.items)
@@ -347,7 +347,7 @@ impl AutoscalerClient {
     async fn submit(&self, operations: Vec<TransactionOperation>) -> Result<(), String> {
         let transaction = Transaction::new(vec![TransactionGuard::Epoch(self.epoch)], operations);
         let backoff = Backoff::exponential(20, 1_000);
-        let outcome = client::submit(&self.client, PATH, transaction, backoff, |unresolved| {
+        let outcome = stoa_client::submit(&self.client, PATH, transaction, backoff, |unresolved| {
             unresolved.responses < RESPONSES_MAX
         });
         match outcome.await {
@@ -363,5 +363,5 @@ fn describe(error: kube::Error) -> String {
     if let kube::Error::Api(status) = error {
         return status.message;
     }
-    client::error_chain(&error)
+    stoa_client::error_chain(&error)
 }

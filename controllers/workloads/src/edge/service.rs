@@ -4,16 +4,16 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::list_decoder::utf8;
-use client::transaction::{WrittenObject, WrittenObjects, controller_path};
-use client::{
+use stoa_client::list_decoder::utf8;
+use stoa_client::transaction::{WrittenObject, WrittenObjects, controller_path};
+use stoa_client::{
     Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome,
 };
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kube::Client;
-use manifests::bundle::Transaction;
-use manifests::kinds::run_history::RunHistory;
+use stoa_manifests::bundle::Transaction;
+use stoa_manifests::kinds::run_history::RunHistory;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, unconstrained, yield_now};
 use tokio_util::sync::CancellationToken;
@@ -65,7 +65,7 @@ pub fn run(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), WorkloadsError>> {
     Box::pin(async move {
-        let mut core = WorkloadCore::new(epoch, client::random_u64());
+        let mut core = WorkloadCore::new(epoch, stoa_client::random_u64());
         if is_resumed {
             core.resume();
         }
@@ -184,7 +184,7 @@ async fn submit(
 ) {
     let backoff = Backoff::exponential(20, 1_000);
     let outcome =
-        match client::submit_as::<WrittenObjects>(&client, &path, transaction, backoff, |_| true)
+        match stoa_client::submit_as::<WrittenObjects>(&client, &path, transaction, backoff, |_| true)
             .await
         {
             TransactionOutcome::Applied(result) => Ok(result.into_vec()),

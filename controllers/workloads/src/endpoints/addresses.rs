@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort};
 use k8s_openapi::api::networking::v1::Ingress;
-use manifests::kinds::Agent;
-use manifests::wire::{
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::wire::{
     CLASS_ALIAS_ANNOTATION, SharedName, class_alias, ingress_class, is_builtin_ingress,
 };
 use serde_json::json;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::lifecycle::TaskState;
-use manifests::mesos_dns::{DOMAIN, NAME_LABEL, task_name};
-use manifests::names;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::mesos_dns::{DOMAIN, NAME_LABEL, task_name};
+use stoa_manifests::names;
 
 use super::selected::{self, EndpointGroups, ResolvedPort};
 use super::slices::{self, MANAGER_LABEL, SERVICE_LABEL};

@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::kinds::agent::ZONE_LABEL;
-use manifests::kinds::agent_group::is_borrowed;
-use manifests::kinds::{Agent, AgentPhase};
-use manifests::lifecycle::{AGENT_STOPPED, TaskState};
-use manifests::selector::selector_of;
+use stoa_manifests::kinds::agent::ZONE_LABEL;
+use stoa_manifests::kinds::agent_group::is_borrowed;
+use stoa_manifests::kinds::{Agent, AgentPhase};
+use stoa_manifests::lifecycle::{AGENT_STOPPED, TaskState};
+use stoa_manifests::selector::selector_of;
 
 use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;

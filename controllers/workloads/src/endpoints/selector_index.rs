@@ -1,7 +1,7 @@
 //! `ServiceSelectorIndex`: finds the Services whose endpoints a change affects, without a scan.
 
-use client::index::SelectorIndex;
-use manifests::selector::selector_of;
+use stoa_client::index::SelectorIndex;
+use stoa_manifests::selector::selector_of;
 
 use super::selected::{pod_state, selector};
 use crate::cache::ObjectChange;

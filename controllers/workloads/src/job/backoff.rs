@@ -15,8 +15,8 @@ use crate::object::ApiObject;
 use crate::pods;
 
 /// The annotations that hold the counted and the ignored failures of a Pod's index before the Pod.
-pub(super) const FAILURES_KEY: &str = manifests::workload::INDEX_FAILURES_KEY;
-pub(super) const IGNORED_KEY: &str = manifests::workload::INDEX_IGNORED_FAILURES_KEY;
+pub(super) const FAILURES_KEY: &str = stoa_manifests::workload::INDEX_FAILURES_KEY;
+pub(super) const IGNORED_KEY: &str = stoa_manifests::workload::INDEX_IGNORED_FAILURES_KEY;
 
 /// The delay after the first failure, and the longest delay, as in Kubernetes.
 const FIRST_S: i64 = 10;

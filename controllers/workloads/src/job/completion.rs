@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use manifests::workload::{IndexSet, JobCancellation};
+use stoa_manifests::workload::{IndexSet, JobCancellation};
 
 use super::failure_policy::FailureAction;
 use super::progress::JobProgress;

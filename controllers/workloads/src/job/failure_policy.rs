@@ -21,7 +21,7 @@ pub(crate) enum FailureAction {
 fn was_dropped(pod: &CachedPod) -> bool {
     let disruption = pods::condition(pod, "DisruptionTarget");
     let reason = disruption.and_then(|condition| condition.reason.as_deref());
-    reason == Some(manifests::lifecycle::POD_DROPPED)
+    reason == Some(stoa_manifests::lifecycle::POD_DROPPED)
 }
 
 /// Whether the Pod was dropped, or was disrupted and its pool or an ancestor has `ignoreDisruptions`.

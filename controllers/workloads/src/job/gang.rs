@@ -1,7 +1,7 @@
 //! The rules for a Job whose Pods are a gang: they are created, placed and replaced together.
 
 use jiff::Timestamp;
-use manifests::kinds::PodGang;
+use stoa_manifests::kinds::PodGang;
 
 use super::after_seconds;
 use super::progress::{JobProgress, is_placed};

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::{PodGang, PodSettings};
-use manifests::workload::set_completion_index;
+use stoa_manifests::kinds::{PodGang, PodSettings};
+use stoa_manifests::workload::set_completion_index;
 
 use super::backoff::{FAILURES_KEY, IGNORED_KEY};
 use super::failure_policy::FailureAction;

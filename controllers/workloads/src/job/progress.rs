@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
-use manifests::kinds::PodGang;
-use manifests::workload::{IndexSet, JobCancellation, job_has_peers, required_completions};
+use stoa_manifests::kinds::PodGang;
+use stoa_manifests::workload::{IndexSet, JobCancellation, job_has_peers, required_completions};
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
 use super::failure_policy::{FailureAction, is_ignored_disruption, matching_action};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::progress::is_placed;
 use super::tracking::is_tracked;

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use manifests::bundle::TransactionVerb;
-use manifests::workload::RERUN_ANNOTATION;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::workload::RERUN_ANNOTATION;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
 use super::completion::{JobOutcome, JobTotals, outcome};

@@ -6,7 +6,7 @@ mod gangs;
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
-use manifests::bundle::{TransactionGuard, TransactionVerb};
+use stoa_manifests::bundle::{TransactionGuard, TransactionVerb};
 use serde_json::{Value, json};
 
 use super::tracking::FINALIZER;

@@ -1,7 +1,7 @@
 //! Passes a Job's changed deadline on to its active Pods, whose runs are then extended.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::kinds::PodSettings;
+use stoa_manifests::kinds::PodSettings;
 use serde_json::{Value, json};
 
 use super::new_pods::deadline_annotation;

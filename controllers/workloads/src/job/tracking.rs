@@ -1,7 +1,7 @@
 //! The tracking finalizer, and its removal from Pods that no Job will count.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::bundle::{TransactionGuard, TransactionTarget};
+use stoa_manifests::bundle::{TransactionGuard, TransactionTarget};
 use serde_json::{Value, json};
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -10,7 +10,7 @@ use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
-pub(super) const FINALIZER: &str = manifests::workload::JOB_FINALIZER;
+pub(super) const FINALIZER: &str = stoa_manifests::workload::JOB_FINALIZER;
 
 /// Whether the Pod has yet to be counted.
 pub(crate) fn is_tracked(pod: &impl ApiObject) -> bool {

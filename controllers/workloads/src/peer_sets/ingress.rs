@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
-use manifests::kinds::Agent;
-use manifests::kinds::ingress_parameters::{IngressIdentity, parameters_name};
-use manifests::selector::matches_labels;
-use manifests::subnet::{Ipv4Range, Subnet};
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::kinds::ingress_parameters::{IngressIdentity, parameters_name};
+use stoa_manifests::selector::matches_labels;
+use stoa_manifests::subnet::{Ipv4Range, Subnet};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::object::{ApiObject, NamespacedName};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Namespace;
-use manifests::kinds::peer_set::{PeerGroup, PeerQuery, PeerSet, PeerSetSpec};
-use manifests::kinds::tenant::{self, OUTSIDE_TENANTS, SHARED_PEER_SET};
+use stoa_manifests::kinds::peer_set::{PeerGroup, PeerQuery, PeerSet, PeerSetSpec};
+use stoa_manifests::kinds::tenant::{self, OUTSIDE_TENANTS, SHARED_PEER_SET};
 
 use super::{address, is_active, to_text, with_address};
 use crate::cache::{ObjectChange, WorkloadCache};

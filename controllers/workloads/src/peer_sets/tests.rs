@@ -192,7 +192,7 @@ fn a_selected_task_on_the_hosts_network_is_reported_once() {
 
 #[test]
 fn the_pods_outside_tenants_are_in_one_shared_set() {
-    let policy = json!(manifests::kinds::tenant::network_policy("default"));
+    let policy = json!(stoa_manifests::kinds::tenant::network_policy("default"));
     let mut fixture = with_policy(&policy["spec"]);
     let label = |value| json!({"stoa.dev/tenant": value});
     let level = json!({"pod-security.kubernetes.io/enforce": "baseline"});

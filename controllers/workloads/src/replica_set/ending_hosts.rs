@@ -1,8 +1,8 @@
 //! A Pod whose host has been given notice, or is being consolidated, gets its replacement first, and
 //! is deleted once that is available.
 
-use manifests::kinds::Agent;
-use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
+use stoa_manifests::kinds::Agent;
+use stoa_manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;

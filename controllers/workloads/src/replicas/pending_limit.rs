@@ -3,7 +3,7 @@
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::condition::Condition;
+use stoa_manifests::condition::Condition;
 
 use crate::cached_pod::CachedPod;
 use crate::controller::SyncContext;

@@ -1,11 +1,11 @@
 //! The condition `PodsHealthy`. The counts in a status cannot show a crash loop while its containers
 //! are up, or why a Pod is not ready.
 
-use health::{Health, PODS_HEALTHY};
+use stoa_health::{Health, PODS_HEALTHY};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::codec;
-use manifests::condition::{self, Condition};
+use stoa_manifests::codec;
+use stoa_manifests::condition::{self, Condition};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -23,7 +23,7 @@ pub(crate) fn report_pod_health<C: Serialize + DeserializeOwned>(
 ) {
     let active = all.iter().filter(|pod| pods::is_active(pod));
     let worst = active
-        .map(|pod| health::of_pod_status(&pod.metadata, pod.status.as_ref(), now))
+        .map(|pod| stoa_health::of_pod_status(&pod.metadata, pod.status.as_ref(), now))
         .reduce(Health::or_worse);
     if let Some(at) = worst.as_ref().and_then(|health| health.until) {
         plan.requeue(at);
@@ -69,7 +69,7 @@ fn unhealthy(health: Health, now: Timestamp) -> Condition {
 
 /// Returns the reason of a problem that a write has caused. The requeue finds those that time causes.
 pub(super) fn written_problem(pod: &CachedPod) -> String {
-    health::of_pod_status(&pod.metadata, pod.status.as_ref(), Timestamp::MIN).reason
+    stoa_health::of_pod_status(&pod.metadata, pod.status.as_ref(), Timestamp::MIN).reason
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A short notation for the Pods and plans in the table tests.
 
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
 
 use crate::controller::{WorkloadController, WriteFailure};

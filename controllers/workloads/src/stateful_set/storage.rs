@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use manifests::bundle::TransactionVerb;
-use manifests::storage::STATEFUL_SET_ANNOTATION;
-use manifests::workload::claim_name;
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::storage::STATEFUL_SET_ANNOTATION;
+use stoa_manifests::workload::claim_name;
 use serde_json::json;
 
 use super::StatefulSetSync;

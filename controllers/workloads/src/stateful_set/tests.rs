@@ -1,7 +1,7 @@
 //! Tests of the StatefulSet controller, and of the history that it shares with DaemonSets.
 
 use jiff::SignedDuration;
-use manifests::bundle::{TransactionGuard, TransactionVerb};
+use stoa_manifests::bundle::{TransactionGuard, TransactionVerb};
 use serde_json::{Value, json};
 
 use super::StatefulSetController;

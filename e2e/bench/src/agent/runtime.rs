@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use harness::measurement::to_f64;
-use harness::{TestResult, command};
+use stoa_harness::measurement::to_f64;
+use stoa_harness::{TestResult, command};
 use serde_json::{Value, json};
 
 /// The runtime from which the target rate is derived.

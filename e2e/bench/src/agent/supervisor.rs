@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use harness::{TestError, TestResult, objects};
+use stoa_harness::{TestError, TestResult, objects};
 use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 
 /// Timeout for the task to reach Running.
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use harness::{TestError, TestResult, error};
-use manifests::resources::{ResourceList, Resources};
+use stoa_harness::{TestError, TestResult, error};
+use stoa_manifests::resources::{ResourceList, Resources};
 
 /// Maximum number of violations to print. One bug usually causes many similar ones.
 const REPORTED_MAX: usize = 5;
@@ -106,7 +106,7 @@ pub(super) fn parse_resources(list: &ResourceList) -> TestResult<Resources> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use harness::objects::resources;
+    use stoa_harness::objects::resources;
 
     #[test]
     fn each_kind_of_violation_is_detected() {

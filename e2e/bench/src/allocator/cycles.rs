@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use harness::TestResult;
-use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use harness::objects::NAMESPACE;
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::API_VERSION;
+use stoa_harness::TestResult;
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::objects::NAMESPACE;
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 
 use super::leader::{CycleResult, SimulatedLeader};

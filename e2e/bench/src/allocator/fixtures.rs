@@ -1,7 +1,7 @@
 //! Object fixtures for the in-memory clusters.
 
-use harness::objects::NAMESPACE;
-use harness::{TestResult, error};
+use stoa_harness::objects::NAMESPACE;
+use stoa_harness::{TestResult, error};
 use serde_json::{Value, json};
 
 use super::server::FakeApiServer;

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use controllers::core::{ControllerCore, CoreSettings, ScoreScope};
-use controllers::effect::{BatchId, Effect};
-use controllers::event::Event;
-use controllers::model::{NamespaceContents, ObjectKey};
-use controllers::object_cache::RESOURCE_TYPES;
-use harness::objects::NAMESPACE;
-use harness::{TestError, TestResult};
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::wire::{HeartbeatAge, HeartbeatAges};
+use stoa_controllers::core::{ControllerCore, CoreSettings, ScoreScope};
+use stoa_controllers::effect::{BatchId, Effect};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{NamespaceContents, ObjectKey};
+use stoa_controllers::object_cache::RESOURCE_TYPES;
+use stoa_harness::objects::NAMESPACE;
+use stoa_harness::{TestError, TestResult};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::server::{CREATION_TIMESTAMP, FakeApiServer};

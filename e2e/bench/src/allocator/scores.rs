@@ -1,7 +1,7 @@
 //! Measures one response with the scores of all agents, for a scheduler beside a framework that holds all offers.
 
-use harness::measurement::{Measurement, PerfTarget, to_f64};
-use harness::{TestResult, error};
+use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
+use stoa_harness::{TestResult, error};
 use serde_json::json;
 
 use super::leader::SimulatedLeader;

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::once_with;
 
-use controllers::effect::{BatchResponse, WriteRejection};
-use controllers::event::Event;
-use controllers::model::{AGENT_FINALIZER, ObjectKey};
-use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
-use harness::{TestError, TestResult, error};
+use stoa_controllers::effect::{BatchResponse, WriteRejection};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{AGENT_FINALIZER, ObjectKey};
+use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use stoa_harness::{TestError, TestResult, error};
 use kube::ResourceExt;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{Agent, Offer, OfferPhase, Task};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{Agent, Offer, OfferPhase, Task};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

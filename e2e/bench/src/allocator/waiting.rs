@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use harness::measurement::{Measurement, PerfTarget, to_f64};
-use harness::{TestResult, error, process};
+use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
+use stoa_harness::{TestResult, error, process};
 use serde_json::Value;
 
 use super::leader::SimulatedLeader;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use harness::measurement::{milliseconds, percentile, to_f64};
-use harness::{TestError, TestResult, error, wait};
+use stoa_harness::measurement::{milliseconds, percentile, to_f64};
+use stoa_harness::{TestError, TestResult, error, wait};
 use http::{Method, StatusCode};
 use tokio::task::JoinSet;
 

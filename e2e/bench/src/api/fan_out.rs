@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use harness::measurement::to_f64;
-use harness::{TestError, TestResult, wait};
+use stoa_harness::measurement::to_f64;
+use stoa_harness::{TestError, TestResult, wait};
 use http::StatusCode;
 use tokio::task::JoinSet;
 

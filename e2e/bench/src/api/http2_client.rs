@@ -17,9 +17,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::pki::{CertSubject, ClusterCa};
+use stoa_apiserver::pki::{CertSubject, ClusterCa};
 use bytes::Bytes;
-use harness::{TestResult, error};
+use stoa_harness::{TestResult, error};
 use http::{Method, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::ServerName;

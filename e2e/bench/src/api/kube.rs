@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use apiserver::pki::{CertSubject, ClusterCa};
-use harness::process::{ProcessSpec, TestProcess};
-use harness::{TestResult, command, host, wait};
+use stoa_apiserver::pki::{CertSubject, ClusterCa};
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, command, host, wait};
 use http::StatusCode;
 
 use super::http2_client::{self, BenchDialer, BenchRequest};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use apiserver::pki::{self, CertSubject, ClusterCa};
-use harness::measurement::to_f64;
-use harness::{TestError, TestResult};
+use stoa_apiserver::pki::{self, CertSubject, ClusterCa};
+use stoa_harness::measurement::to_f64;
+use stoa_harness::{TestError, TestResult};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

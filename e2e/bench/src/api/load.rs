@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::measurement::{milliseconds, percentile, to_f64};
-use harness::{TestResult, wait};
+use stoa_harness::measurement::{milliseconds, percentile, to_f64};
+use stoa_harness::{TestResult, wait};
 use http::StatusCode;
 use tokio::task::JoinSet;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use harness::measurement::{milliseconds, percentile, to_f64};
-use harness::{TestResult, error};
+use stoa_harness::measurement::{milliseconds, percentile, to_f64};
+use stoa_harness::{TestResult, error};
 use http::{Method, StatusCode};
 
 use super::http2_client::{BenchConnection, BenchRequest, JSON};

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::measurement::{Measurement, PerfTarget};
 
 use super::ApiResults;
 

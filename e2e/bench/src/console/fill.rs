@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use harness::simulated_nodes::{SimulatedNodes, TaskReport};
-use harness::transaction::{operation, write_all};
-use harness::{TestError, TestResult, connect, error, objects, wait};
+use stoa_harness::simulated_nodes::{SimulatedNodes, TaskReport};
+use stoa_harness::transaction::{operation, write_all};
+use stoa_harness::{TestError, TestResult, connect, error, objects, wait};
 use kube::Client;
 use serde_json::json;
 

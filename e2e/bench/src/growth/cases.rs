@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use harness::{TestError, TestResult, error};
+use stoa_harness::{TestError, TestResult, error};
 use kube::Client;
 use kube::discovery::{ApiGroup, Discovery, Scope, verbs};
-use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -47,7 +47,7 @@ pub(super) struct CreatableKinds(BTreeMap<String, (String, Scope)>);
 
 impl GrowthCases {
     pub(super) fn load() -> TestResult<Self> {
-        let value = manifests::decode::parse_value(include_bytes!("cases.yaml"))?;
+        let value = stoa_manifests::decode::parse_value(include_bytes!("cases.yaml"))?;
         Ok(serde_json::from_value(value)?)
     }
 

@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use harness::cluster::READY_TIMEOUT;
-use harness::connect::write_json;
-use harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
-use harness::{ClusterConfig, TestCluster, TestResult, error, wait};
-use manifests::bundle::{Transaction, TransactionOperation};
+use stoa_harness::cluster::READY_TIMEOUT;
+use stoa_harness::connect::write_json;
+use stoa_harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, wait};
+use stoa_manifests::bundle::{Transaction, TransactionOperation};
 use serde_json::json;
 
 use super::cases::{CreatableKinds, GrowthCase};

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use ::mesos::wire::MesosWireFormat;
-use harness::Measurement;
-use harness::measurement::{PerfTarget, to_f64};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::simulated_nodes::SimulatedNodes;
-use harness::transaction::{commit, operation};
-use harness::{TestCluster, TestResult, error, objects};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::Measurement;
+use stoa_harness::measurement::{PerfTarget, to_f64};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::simulated_nodes::SimulatedNodes;
+use stoa_harness::transaction::{commit, operation};
+use stoa_harness::{TestCluster, TestResult, error, objects};
 use serde_json::{Value, json};
 
 use super::Options;

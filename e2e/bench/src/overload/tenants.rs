@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::TestResult;
-use harness::connect::{self, write_json};
+use stoa_harness::TestResult;
+use stoa_harness::connect::{self, write_json};
 use kube::Client;
 use rand::distr::{Alphanumeric, SampleString};
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use harness::{TestResult, error};
+use stoa_harness::{TestResult, error};
 
 const KUBERNETES_CONTROL_PLANE: [&str; 4] = [
     "etcd",

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::process::{ProcessSpec, TestProcess};
-use harness::{TestResult, error, wait};
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, error, wait};
 use kube::{Client, Config};
 use serde_json::{Value, json};
 use tokio::process::Command;

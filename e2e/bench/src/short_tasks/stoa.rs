@@ -3,9 +3,9 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects};
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects};
 use serde_json::{Value, json};
 use stoa_framework::{Driver, FrameworkScheduler, Round};
 use tokio::process::Command;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use harness::{TestError, TestResult, error, process, wait};
+use stoa_harness::{TestError, TestResult, error, process, wait};
 use tempfile::TempDir;
 use tokio::process::Command;
 

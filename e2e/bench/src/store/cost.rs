@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use harness::TestResult;
+use stoa_harness::TestResult;
 
 use crate::store::floor::{self, DiskLatency};
 use crate::store::load::{LoadClients, StoreBenchOp, StoreLoadResult, StoreWorkload, VALUE_BYTES};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use harness::{TestError, TestResult, error};
+use stoa_harness::{TestError, TestResult, error};
 
 use crate::etcd;
 use crate::store::Options;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use harness::TestResult;
-use harness::measurement::{milliseconds, percentile};
+use stoa_harness::TestResult;
+use stoa_harness::measurement::{milliseconds, percentile};
 use rustix::fs::fdatasync;
 use rustix::io::pwrite;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::grpc::Consistency;
-use harness::measurement::{milliseconds, percentile, to_f64};
-use harness::{TestError, TestResult, wait};
+use stoa_harness::grpc::Consistency;
+use stoa_harness::measurement::{milliseconds, percentile, to_f64};
+use stoa_harness::{TestError, TestResult, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 use tokio::task::JoinSet;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use harness::TestResult;
-use harness::measurement::{PerfTarget, to_f64};
+use stoa_harness::TestResult;
+use stoa_harness::measurement::{PerfTarget, to_f64};
 
 use crate::store::load::{FILL_CLIENTS, LoadClients};
 use crate::store::system::RunningSystem;

@@ -5,10 +5,10 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use harness::grpc::{self, Consistency};
-use harness::node::wire::NodeReadMode;
-use harness::{TestError, TestResult, node};
-use store::{Txn, TxnOp, TxnOutcome};
+use stoa_harness::grpc::{self, Consistency};
+use stoa_harness::node::wire::NodeReadMode;
+use stoa_harness::{TestError, TestResult, node};
+use stoa_store::{Txn, TxnOp, TxnOutcome};
 
 /// The protocol used to reach Stoa's store. etcd always uses gRPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::measurement::{Measurement, PerfTarget};
 
 use crate::store::StoreSystem;
 

@@ -4,8 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use harness::TestResult;
-use harness::store_cluster::{StoreCluster, StoreClusterConfig};
+use stoa_harness::TestResult;
+use stoa_harness::store_cluster::{StoreCluster, StoreClusterConfig};
 
 use crate::etcd::{self, EtcdCluster};
 use crate::store::protocol::{MemberEndpoint, StoreProtocol};

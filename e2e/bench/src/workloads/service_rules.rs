@@ -4,9 +4,9 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::connect::{self, write_json};
-use harness::measurement::{Measurement, PerfTarget, percentile};
-use harness::{ClusterConfig, TestCluster, TestError, TestResult, wait};
+use stoa_harness::connect::{self, write_json};
+use stoa_harness::measurement::{Measurement, PerfTarget, percentile};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, wait};
 use kube::Client;
 use serde_json::{Value, json};
 

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kube::{Api, Client};
-use manifests::kinds::agent::DRAINED;
-use manifests::kinds::{Agent, Reservation, Task};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::agent::DRAINED;
+use stoa_manifests::kinds::{Agent, Reservation, Task};
+use stoa_manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};

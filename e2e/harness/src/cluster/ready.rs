@@ -1,7 +1,7 @@
 //! Waits for the preconditions of a test: servers ready, agents Ready, a leader elected.
 
 use kube::Api;
-use manifests::kinds::{Agent, AgentPhase};
+use stoa_manifests::kinds::{Agent, AgentPhase};
 
 use super::{READY_TIMEOUT, TestCluster};
 use crate::process::TestProcess;

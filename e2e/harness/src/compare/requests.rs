@@ -96,7 +96,7 @@ pub async fn run(stoa: Client, peer: Client, seeds: Range<u64>) -> TestResult<Re
 }
 
 fn parse<T: DeserializeOwned>(yaml: &str) -> TestResult<T> {
-    let value = manifests::decode::parse_value(yaml.as_bytes());
+    let value = stoa_manifests::decode::parse_value(yaml.as_bytes());
     Ok(serde_json::from_value(
         value.map_err(|it| TestError::new(it.message))?,
     )?)

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{SecretVolumeSource, VolumeMount};
 use kube::ResourceExt;
-use manifests::kinds::{Constraint, ConstraintOperator, RestartPolicy, Task, Volume};
+use stoa_manifests::kinds::{Constraint, ConstraintOperator, RestartPolicy, Task, Volume};
 
 use super::Options;
 use super::fixture::{ContainerFixture, TASK_TIMEOUT, bridge_network, published_port, task};

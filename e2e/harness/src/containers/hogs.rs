@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::duration::Span;
-use manifests::kinds::{KillPolicy, Task, Volume};
-use manifests::lifecycle::TaskState;
-use manifests::wire::UsageList;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{KillPolicy, Task, Volume};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::wire::UsageList;
 
 use super::Options;
 use super::fixture::{ContainerFixture, TASK_TIMEOUT, TENANT, task};

@@ -6,8 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use manifests::kinds::{Constraint, ConstraintOperator, Security, Task};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{Constraint, ConstraintOperator, Security, Task};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::Options;
 use super::fixture::{

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use manifests::kinds::Security;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Security;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::Options;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::Options;
 use super::fixture::{ContainerFixture, TASK_TIMEOUT, bridge_network, task};

@@ -1,6 +1,6 @@
 //! The lives of volumes that a campaign runs.
 
-use manifests::csi::ACTING_AGENT_FIELD;
+use stoa_manifests::csi::ACTING_AGENT_FIELD;
 use serde_json::{Value, json};
 
 use super::CsiFault;

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use csi::message::{self, CapabilitiesResponse, CapabilityType, CsiCall, CsiCapability};
-use csi::{GrpcRequest, GrpcResponse, Status, unary};
+use stoa_csi::message::{self, CapabilitiesResponse, CapabilityType, CsiCall, CsiCapability};
+use stoa_csi::{GrpcRequest, GrpcResponse, Status, unary};
 use tokio::sync::{mpsc, oneshot};
 
 use super::CsiFault;
@@ -67,13 +67,13 @@ impl TestPlugin {
         agent: &str,
         has_controller: bool,
     ) -> TestResult<()> {
-        let listener = csi::listen(&dir.join("csi.sock"))?;
+        let listener = stoa_csi::listen(&dir.join("csi.sock"))?;
         let instance = PluginInstance {
             plugin: Arc::clone(self),
             agent: agent.to_owned(),
             has_controller,
         };
-        tokio::spawn(csi::serve(listener, move |request| {
+        tokio::spawn(stoa_csi::serve(listener, move |request| {
             let instance = instance.clone();
             async move { Box::pin(instance.route(request)).await }
         }));

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use csi::message::{self, StringMap};
+use stoa_csi::message::{self, StringMap};
 
 /// The value that the Secret of every class has under [`SECRET_KEY`].
 pub(super) const SECRET: &str = "csi-secret-value";
@@ -57,7 +57,7 @@ impl TestStorage {
         call: &message::CreateVolumeRequest,
     ) -> StorageResult<message::CreateVolumeResponse> {
         authenticate(&call.secrets)?;
-        let [claim, namespace, volume] = manifests::csi::METADATA_PARAMETERS;
+        let [claim, namespace, volume] = stoa_manifests::csi::METADATA_PARAMETERS;
         require(
             call.parameters
                 .keys()

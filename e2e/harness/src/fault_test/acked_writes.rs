@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use store::Revision;
+use stoa_store::Revision;
 
 use crate::fault_test::load::{PREFIX, WriteLog, key_number, value_number};
 use crate::node::StoreNodeClient;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use store::{
+use stoa_store::{
     Options as StoreOptions, ReplicatedStore, Service, StartError, StoreBootstrap, StoreLimits,
     Txn, TxnError, TxnOp,
 };
@@ -157,7 +157,7 @@ impl PristineReplica {
             },
             tls: pki::load(&self.dir.path().join("pki"))?,
             limits,
-            faults: store::Faults::default(),
+            faults: stoa_store::Faults::default(),
         };
         Ok(Box::pin(ReplicatedStore::start(options)).await)
     }
@@ -206,7 +206,7 @@ impl PristineReplica {
         let path = self.dir.path().join("rotten");
         fs::copy(self.backup_path(), &path)?;
         let position = flip_bit(&path, rng)?;
-        match store::backup::verify(&path) {
+        match stoa_store::backup::verify(&path) {
             Err(_error) => Ok(FlipEffect::Detected),
             Ok(_) => Err(TestError::new(format!(
                 "SILENT: a corrupt backup passed verification: {position}"

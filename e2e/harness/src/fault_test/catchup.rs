@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use store::{Txn, TxnOp};
+use stoa_store::{Txn, TxnOp};
 
 use crate::Measurement;
 use crate::fault_test::TestReport;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use store::Revision;
+use stoa_store::Revision;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use store::{Txn, TxnError, TxnOp, TxnOutcome};
+use stoa_store::{Txn, TxnError, TxnOp, TxnOutcome};
 
 use crate::Measurement;
 use crate::fault_test::TestReport;

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use store::RaftRole;
+use stoa_store::RaftRole;
 
 use crate::fault_test::TestReport;
 use crate::node::StoreNodeClient;

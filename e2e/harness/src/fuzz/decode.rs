@@ -3,12 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use objects::body::{self, BodyMediaType, ParsedBody, RawBody};
-use objects::object::{self, DEPTH_MAX, depth};
-use objects::params::FieldValidation;
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::served;
-use registry::verbs::validation;
+use stoa_objects::body::{self, BodyMediaType, ParsedBody, RawBody};
+use stoa_objects::object::{self, DEPTH_MAX, depth};
+use stoa_objects::params::FieldValidation;
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
+use stoa_objects::served;
+use stoa_registry::verbs::validation;
 use serde_json::Value;
 
 /// Returns the resource registry of a new server.
@@ -76,7 +76,7 @@ fn check_storage_round_trip(object: &Value) {
     {
         return;
     }
-    let item = store::KvItem {
+    let item = stoa_store::KvItem {
         key: Bytes::from_static(b"/k"),
         value: object::encode(object),
         create_revision: 1,
@@ -94,12 +94,12 @@ fn check_storage_round_trip(object: &Value) {
 
 /// Decodes a manifest file as `stoa apply` does.
 pub(super) fn manifest(data: &[u8]) {
-    let _decoded = manifests::decode::decode(data);
+    let _decoded = stoa_manifests::decode::decode(data);
 }
 
 /// Decodes a protobuf body as sent by Go's typed clients.
 pub(super) fn protobuf(data: &[u8]) {
-    if let Ok(value) = objects::protobuf::decode(data) {
+    if let Ok(value) = stoa_objects::protobuf::decode(data) {
         assert!(depth(&value) <= DEPTH_MAX);
         let (group_version, kind) = (value["apiVersion"].as_str(), value["kind"].as_str());
         let (group, version) = match group_version.unwrap_or_default().split_once('/') {

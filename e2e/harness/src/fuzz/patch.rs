@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::body::{self, BodyMediaType, ParsedBody, RawBody};
-use objects::object::{DEPTH_MAX, depth};
-use objects::params::FieldValidation;
-use registry::verbs::patch::apply_to;
-use registry::write::{ObjectWrite, WriteAction};
+use stoa_objects::body::{self, BodyMediaType, ParsedBody, RawBody};
+use stoa_objects::object::{DEPTH_MAX, depth};
+use stoa_objects::params::FieldValidation;
+use stoa_registry::verbs::patch::apply_to;
+use stoa_registry::write::{ObjectWrite, WriteAction};
 use serde_json::Value;
 
 use super::decode::resource;

@@ -1,8 +1,8 @@
 //! Fuzzes query parameters, selectors and continue tokens.
 
-use objects::params::Params;
-use objects::selector::Selector;
-use registry::read;
+use stoa_objects::params::Params;
+use stoa_objects::selector::Selector;
+use stoa_registry::read;
 use serde_json::json;
 
 use super::decode::resource;

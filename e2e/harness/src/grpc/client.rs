@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use csi::message::CsiCall;
+use stoa_csi::message::CsiCall;
 use http::Uri;
 use http::uri::PathAndQuery;
 use hyper::client::conn::http2::{self, SendRequest};

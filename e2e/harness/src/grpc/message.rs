@@ -2,9 +2,9 @@
 //! `kv.proto`.
 
 use bytes::Bytes;
-use csi::message::CsiCall;
+use stoa_csi::message::CsiCall;
 use prost::Message;
-use store::KvItem;
+use stoa_store::KvItem;
 
 #[derive(PartialEq, Message)]
 pub(super) struct PutRequest {

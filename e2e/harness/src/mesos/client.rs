@@ -4,7 +4,7 @@
 //! It is stricter than most clients. A chunk that is not exactly one RecordIO record is an error,
 //! because some real clients would lose events.
 
-use ::mesos::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 use tokio::sync::mpsc;

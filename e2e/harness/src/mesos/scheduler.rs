@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use ::mesos::wire::MesosWireFormat;
+use stoa_mesos_types::wire::MesosWireFormat;
 use serde_json::{Value, json};
 
 use super::client::{MesosEndpoint, MesosEventStream};

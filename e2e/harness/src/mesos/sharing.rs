@@ -21,9 +21,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kube::{Client, ResourceExt};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
-use manifests::resources::CPUS;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::CPUS;
 
 use super::job::ExternalJob;
 use super::report::MesosReport;

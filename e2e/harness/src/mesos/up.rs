@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::{Framework, Task};
+use stoa_manifests::kinds::{Framework, Task};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::job::{ExternalJob, JobCommand};

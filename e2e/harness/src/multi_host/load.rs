@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 use tokio::task::JoinSet;
 
 use super::cluster::{MultiHostCluster, SERVERS, TENANT, ensure_created};

@@ -4,9 +4,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use manifests::duration::Span;
-use manifests::kinds::{AgentPhase, RestartPolicy, Task, Unreachable};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{AgentPhase, RestartPolicy, Task, Unreachable};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::cluster::{MultiHostCluster, TENANT, ensure_created};
 use super::load::BackgroundLoad;

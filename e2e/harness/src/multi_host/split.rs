@@ -187,7 +187,7 @@ async fn expect_in_snapshot(
 
     let suffix = format!("/configmaps/{}/{name}", objects::NAMESPACE);
     let mut is_saved = false;
-    store::backup::scan(&file, |items| {
+    stoa_store::backup::scan(&file, |items| {
         is_saved |= items
             .iter()
             .any(|item| item.key.ends_with(suffix.as_bytes()));

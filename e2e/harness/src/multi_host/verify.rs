@@ -9,8 +9,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use manifests::kinds::{RestartPolicy, Task};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{RestartPolicy, Task};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::cluster::{AGENTS, MultiHostCluster, SERVERS};
 use super::load::AcknowledgedOps;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use store::{NewMember, NodeId, Revision, Txn, TxnError, TxnOutcome};
+use stoa_store::{NewMember, NodeId, Revision, Txn, TxnError, TxnOutcome};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::node::connection::StoreNodeConnection;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use store::{NodeId, StoreBootstrap, StoreLimits};
+use stoa_store::{NodeId, StoreBootstrap, StoreLimits};
 use tokio::net::TcpListener;
 
 use crate::node::pki;
@@ -35,13 +35,13 @@ pub struct Options {
 
 impl Options {
     /// Builds the store's options.
-    pub(super) async fn store_options(&self) -> TestResult<store::Options> {
-        let faults = store::Faults::default();
+    pub(super) async fn store_options(&self) -> TestResult<stoa_store::Options> {
+        let faults = stoa_store::Faults::default();
         faults.arm_all(&self.failpoints).map_err(TestError::new)?;
         let peer_listener = TcpListener::bind(&self.peer_addr)
             .await
             .map_err(|e| TestError::new(format!("cannot listen on {}: {e}", self.peer_addr)))?;
-        Ok(store::Options {
+        Ok(stoa_store::Options {
             name: self.name.clone(),
             data_dir: self.dir.clone(),
             peer_listener,

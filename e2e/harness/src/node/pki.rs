@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use store::{PEER_SERVER_NAME, PeerTls};
+use stoa_store::{PEER_SERVER_NAME, PeerTls};
 
 use crate::{TestError, TestResult};
 

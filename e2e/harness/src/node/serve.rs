@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use store::{Faults, ReplicatedStore, Revision, StoreView, TxnError};
+use stoa_store::{Faults, ReplicatedStore, Revision, StoreView, TxnError};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
@@ -112,7 +112,7 @@ impl NodeRequestHandler {
     async fn read(
         &self,
         mode: NodeReadMode,
-        items: impl FnOnce(&StoreView) -> Vec<store::KvItem>,
+        items: impl FnOnce(&StoreView) -> Vec<stoa_store::KvItem>,
     ) -> Result<NodeResponse, TxnError> {
         let view = match mode {
             NodeReadMode::Stale => Ok(self.store.view()),
@@ -168,7 +168,7 @@ impl NodeRequestHandler {
     }
 }
 
-fn get(view: &StoreView, keys: &[Bytes]) -> Vec<store::KvItem> {
+fn get(view: &StoreView, keys: &[Bytes]) -> Vec<stoa_store::KvItem> {
     keys.iter().filter_map(|key| view.get(key)).collect()
 }
 
@@ -177,7 +177,7 @@ fn list(
     prefix: &[u8],
     after: Option<&Bytes>,
     limit: usize,
-) -> Vec<store::KvItem> {
+) -> Vec<stoa_store::KvItem> {
     match after {
         None => view.prefix(prefix).take(limit).collect(),
         Some(after) => view
@@ -188,7 +188,7 @@ fn list(
     }
 }
 
-fn compacted(error: store::Compacted) -> NodeResponse {
+fn compacted(error: stoa_store::Compacted) -> NodeResponse {
     NodeResponse::Compacted {
         oldest: error.oldest,
     }

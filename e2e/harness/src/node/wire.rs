@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use store::{KvItem, NewMember, NodeId, ReplicaStatus, Revision, Txn, TxnError, TxnOutcome};
+use stoa_store::{KvItem, NewMember, NodeId, ReplicaStatus, Revision, Txn, TxnError, TxnOutcome};
 
 /// A request or response with its request ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub enum NodeRequest {
     Remove(NodeId),
     /// Transfers leadership. The response is `Done`.
     Transfer(NodeId),
-    /// Arms failpoints, in the syntax of `store::Faults::arm_all`. The response is `Done`.
+    /// Arms failpoints, in the syntax of `stoa_store::Faults::arm_all`. The response is `Done`.
     Arm(String),
     /// Disarms the named failpoint. The response is `Done`.
     Disarm(String),
@@ -127,8 +127,8 @@ pub struct NodeChange {
     pub old: Option<KvItem>,
 }
 
-impl From<&store::KeyChange> for NodeChange {
-    fn from(change: &store::KeyChange) -> Self {
+impl From<&stoa_store::KeyChange> for NodeChange {
+    fn from(change: &stoa_store::KeyChange) -> Self {
         Self {
             revision: change.revision,
             key: change.key.clone(),
@@ -146,15 +146,15 @@ pub struct NodeMember {
     /// Its name.
     pub name: String,
     /// Its role, or `Unreachable`.
-    pub role: store::RaftRole,
+    pub role: stoa_store::RaftRole,
     /// Its applied index, if it responded.
     pub applied_index: Option<u64>,
     /// What `stoa member list` counts it by.
-    pub vote: apiserver::MemberVote,
+    pub vote: stoa_apiserver::MemberVote,
 }
 
-impl From<store::RaftMember> for NodeMember {
-    fn from(member: store::RaftMember) -> Self {
+impl From<stoa_store::RaftMember> for NodeMember {
+    fn from(member: stoa_store::RaftMember) -> Self {
         Self {
             vote: (&member).into(),
             id: member.id,

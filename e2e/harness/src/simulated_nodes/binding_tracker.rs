@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 use serde::Deserialize;
 
 use super::watch::Versioned;

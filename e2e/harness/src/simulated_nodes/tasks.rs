@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::ListParams;
 use kube::{Api, Client};
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{Agent, AgentPhase};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{Agent, AgentPhase};
 use serde_json::json;
 use tokio::sync::mpsc;
 

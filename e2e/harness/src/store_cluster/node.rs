@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
-use store::NodeId;
+use stoa_store::NodeId;
 
 use crate::nemesis::TestNetwork;
 use crate::node::StoreNodeClient;

@@ -1,8 +1,8 @@
 //! The scenario commands `agentgroup` and `provision`.
 
-use controllers::effect::WriteRejection;
-use controllers::model::ObjectKey;
-use controllers::txn;
+use stoa_controllers::effect::WriteRejection;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
 use serde_json::{Value, json};
 
 use super::fields::CommandFields;

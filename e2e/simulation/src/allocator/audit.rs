@@ -17,18 +17,18 @@ mod runs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::AgentPhase;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{Milli, REVOCABLE_CPUS, Ranges, Resources};
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{Milli, REVOCABLE_CPUS, Ranges, Resources};
 use serde_json::Value;
-use simulator::server::ModelBinding;
+use stoa_simulator::server::ModelBinding;
 
 pub(super) use fair::{fairness_violations, pending_bindings};
 pub(super) use runs::attempt_violation;
 
 use super::server::{key_of, parse_resources, spec, state};
-use controllers::core::ControllerCore;
-use controllers::model::{CachedAgent, CachedTask, ObjectKey, ObjectName};
+use stoa_controllers::core::ControllerCore;
+use stoa_controllers::model::{CachedAgent, CachedTask, ObjectKey, ObjectName};
 
 /// Resources of an agent that are in use or could be taken. A claim comes from an active task, an
 /// open offer, or an in-flight offer or binding.
@@ -90,7 +90,7 @@ impl ResourceClaim {
         for field in ["agent", "reservation", "pool"] {
             bound["spec"][field] = binding[field].clone();
         }
-        let parsed: ModelBinding<'_> = manifests::codec::from_value(binding).ok()?;
+        let parsed: ModelBinding<'_> = stoa_manifests::codec::from_value(binding).ok()?;
         let taken = parsed.allocation(&spec(task)?).ok()?;
         let claim = Self::new(&bound).filter(|_| state(task) == TaskState::Pending)?;
         let resources = as_charged(taken.resources, binding);

@@ -19,8 +19,8 @@ mod site;
 
 use std::collections::BTreeSet;
 
-use controllers::event::Event;
-use manifests::lifecycle::TaskState;
+use stoa_controllers::event::Event;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 pub use self::site::SiteCounts;
@@ -331,10 +331,10 @@ impl ElasticHistory {
                 let status = &group["status"];
                 let until = status["backoff"]["until"].as_str().map(str::to_owned);
                 status["agents"] != status["ready"]
-                    || until > Some(controllers::txn::format_time(server.now_ms))
+                    || until > Some(stoa_controllers::txn::format_time(server.now_ms))
                     || status["reason"] == "NoProvisioner"
             };
-            let now = controllers::txn::format_time(server.now_ms);
+            let now = stoa_controllers::txn::format_time(server.now_ms);
             let is_backing_off = |task: &Value| task["status"]["notBefore"].as_str() > Some(&now);
             let is_busy = before != (self.site.counts, server.all("agents").count())
                 || server.all("agentgroups").any(is_changing)

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use controllers::model::ObjectKey;
-use controllers::txn;
-use manifests::kinds::framework::RELEASE_ANNOTATION;
-use manifests::resources::ResourceList;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
+use stoa_manifests::kinds::framework::RELEASE_ANNOTATION;
+use stoa_manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
 use super::problem::ScenarioProblem;

@@ -1,8 +1,8 @@
 //! Simulates the writes that servers make for Mesos frameworks.
 
-use controllers::effect::WriteRejection;
-use controllers::model::ObjectKey;
-use controllers::txn;
+use stoa_controllers::effect::WriteRejection;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
 use serde_json::json;
 
 use super::server::ScenarioServer;

@@ -1,6 +1,6 @@
 //! The scenario commands `pool`, `framework`, `namespace` and `volume`.
 
-use manifests::kinds::pool::POOLS_ANNOTATION;
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::fields::{CommandFields, invalid_value, parse_number};

@@ -1,6 +1,6 @@
 //! Errors from parsing or running a scenario.
 
-use controllers::effect::WriteRejection;
+use stoa_controllers::effect::WriteRejection;
 
 /// A scenario line that could not be parsed or executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +50,7 @@ pub enum ScenarioProblem {
     },
     /// Invalid resources.
     #[error("{0}")]
-    InvalidResource(manifests::resources::ResourceEntryError),
+    InvalidResource(stoa_manifests::resources::ResourceEntryError),
     /// The agent has no open offer to accept or decline.
     #[error("no open offer of agent {0}")]
     NoOffer(String),

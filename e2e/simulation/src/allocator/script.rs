@@ -51,12 +51,12 @@
 
 use std::str::FromStr;
 
-use controllers::model::ObjectKey;
-use controllers::object_cache::RESOURCE_TYPES;
-use controllers::txn;
-use manifests::kinds::AgentChoice;
-use manifests::kinds::agent::DISK_PRESSURE;
-use manifests::lifecycle::TaskState;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::object_cache::RESOURCE_TYPES;
+use stoa_controllers::txn;
+use stoa_manifests::kinds::AgentChoice;
+use stoa_manifests::kinds::agent::DISK_PRESSURE;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::agent_groups::{ProvisionCommand, agent_group};

@@ -4,17 +4,17 @@ mod verbs;
 
 use std::collections::BTreeMap;
 
-use client::FailureStatus;
-use controllers::effect::{BatchResponse, WriteRejection};
-use controllers::event::Event;
-use controllers::model::ObjectKey;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::codec;
-use manifests::kinds::{AgentChoice, TaskSpec};
+use stoa_client::FailureStatus;
+use stoa_controllers::effect::{BatchResponse, WriteRejection};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{AgentChoice, TaskSpec};
 use serde_json::{Value, json};
-pub(super) use simulator::server::key_of;
-pub(super) use simulator::server::offers::{parse_resources, state};
-use simulator::server::{ServerModel, WatchedObjects, offers};
+pub(super) use stoa_simulator::server::key_of;
+pub(super) use stoa_simulator::server::offers::{parse_resources, state};
+use stoa_simulator::server::{ServerModel, WatchedObjects, offers};
 
 use super::audit::{ResourceClaim, attempt_violation};
 use crate::server::LaunchReviewFn;

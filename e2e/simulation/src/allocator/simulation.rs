@@ -5,14 +5,14 @@ mod commands;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use controllers::core::{ControllerCore, CoreSettings};
-use controllers::effect::{BatchId, Effect};
-use controllers::event::Event;
-use controllers::model::{NamespaceContents, ObjectKey, OwnerRef, PartialObject};
-use controllers::object_cache::RESOURCE_TYPES;
+use stoa_controllers::core::{ControllerCore, CoreSettings};
+use stoa_controllers::effect::{BatchId, Effect};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{NamespaceContents, ObjectKey, OwnerRef, PartialObject};
+use stoa_controllers::object_cache::RESOURCE_TYPES;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::wire::ServerOutage;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::wire::ServerOutage;
 use serde_json::Value;
 
 use super::audit::{ResourceClaim, audit, fairness_violations, pending_bindings};
@@ -318,7 +318,7 @@ impl ControllerSimulation {
 }
 
 fn metadata(object: &Value) -> Option<ObjectMeta> {
-    manifests::codec::from_value(&object["metadata"]).ok()
+    stoa_manifests::codec::from_value(&object["metadata"]).ok()
 }
 
 /// Returns the operations that create offers.

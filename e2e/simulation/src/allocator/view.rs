@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::Value;
 
 use super::server::{ScenarioServer, key_of, parse_resources, state};

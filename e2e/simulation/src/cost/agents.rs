@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use controllers::txn::{format_micro_time, format_time};
-use manifests::bundle::TransactionOperation;
-use manifests::lifecycle::TaskState;
+use stoa_controllers::txn::{format_micro_time, format_time};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::lifecycle::TaskState;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};

@@ -3,22 +3,22 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use apiserver::{MemoryApiServer, MemoryReconcilers};
+use stoa_apiserver::{MemoryApiServer, MemoryReconcilers};
 use bytes::Bytes;
-use client::transaction::{TransactionResponseBody, WrittenObject, WrittenObjects};
-use client::{FailureStatus, ListWatchUpdate};
-use controllers::core::{ControllerCore, CoreSettings};
-use controllers::effect::{BatchResponse, Effect, WriteRejection};
-use controllers::event::Event;
-use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
-use manifests::bundle::{Transaction, TransactionGuard, TransactionOperation};
-use manifests::codec;
-use manifests::wire::{HeartbeatAge, HeartbeatAges};
-use objects::user::{AGENTS, User};
-use objects::{keys, object};
+use stoa_client::transaction::{TransactionResponseBody, WrittenObject, WrittenObjects};
+use stoa_client::{FailureStatus, ListWatchUpdate};
+use stoa_controllers::core::{ControllerCore, CoreSettings};
+use stoa_controllers::effect::{BatchResponse, Effect, WriteRejection};
+use stoa_controllers::event::Event;
+use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use stoa_manifests::bundle::{Transaction, TransactionGuard, TransactionOperation};
+use stoa_manifests::codec;
+use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
+use stoa_objects::user::{AGENTS, User};
+use stoa_objects::{keys, object};
 use serde::Serialize;
-use store::{KeyChange, KvItem};
-use workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
+use stoa_store::{KeyChange, KvItem};
+use stoa_workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 
 use super::agents::{AGENT_COUNT, ModelledAgents, SeenTask, agent_name};
 use super::framework::ModelledFramework;
@@ -234,7 +234,7 @@ impl MeasuredCluster {
             let mut line = format!(r#"{{"type":"{event_type}","object":"#).into_bytes();
             append(&mut line, &item);
             line.extend_from_slice(b"}\n");
-            let event = client::split_event(&line.into()).expect(VALID);
+            let event = stoa_client::split_event(&line.into()).expect(VALID);
             event.change.expect(VALID)
         };
         if COLLECTED.iter().any(|it| it.plural == plural) {

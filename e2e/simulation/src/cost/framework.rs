@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{Offer, OfferPhase};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{Offer, OfferPhase};
 use serde_json::{Value, json};
 
 use super::agents::SeenTask;

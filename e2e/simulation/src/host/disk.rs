@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent::persistent::{
+use stoa_agent::persistent::{
     PersistentBacking, PersistentDiskState, PersistentHealth, PersistentRecord, PersistentStep,
     next_step, observed_status, wait_reason,
 };
-use agent::task::RunId;
-use client::ListWatchUpdate;
+use stoa_agent::task::RunId;
+use stoa_client::ListWatchUpdate;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
-use manifests::kinds::VolumeObject;
-use manifests::restore::volume_record;
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::restore::volume_record;
 use serde_json::json;
 
 use super::{HostEvent, SimulatedHost};

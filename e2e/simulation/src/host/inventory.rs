@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use manifests::wire::AgentInventory;
+use stoa_manifests::wire::AgentInventory;
 
 use super::SimulatedHost;
 use crate::transport::{ApiClient, SimulatedNetwork};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use agent::task::RunId;
+use stoa_agent::task::RunId;
 
 use crate::checks::text;
 use crate::server::{NAMESPACE, StoredObject};

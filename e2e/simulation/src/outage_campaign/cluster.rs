@@ -6,9 +6,9 @@
 //! With the webhook come a policy that refuses all Namespaces, and a dead aggregated server. No
 //! timeout exceeds 80 s.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::agent::ZONE_LABEL;
-use manifests::storage::LOCAL_CLASS;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::agent::ZONE_LABEL;
+use stoa_manifests::storage::LOCAL_CLASS;
 use serde_json::{Value, json};
 
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};

@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 use serde_json::json;
 
 use super::OutageRun;

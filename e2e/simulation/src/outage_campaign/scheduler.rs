@@ -3,8 +3,8 @@
 //!
 //! It backs off as real schedulers do.
 
-use controllers::txn::format_micro_time;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_controllers::txn::format_micro_time;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 
 use super::cluster::{POOL, create};

@@ -1,6 +1,6 @@
 //! Runs a few seeds, and breaks each promise on purpose to show that its check fails.
 
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 use serde_json::Value;
 
 use super::*;

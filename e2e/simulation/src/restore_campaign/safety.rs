@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use agent::task::RunId;
-use manifests::workload::{COMPLETION_INDEX_KEY, JOB_NAME_LABEL, JOB_UID_LABEL};
+use stoa_agent::task::RunId;
+use stoa_manifests::workload::{COMPLETION_INDEX_KEY, JOB_NAME_LABEL, JOB_UID_LABEL};
 
 use super::AGENT_TIMEOUT_MS;
 use super::data::{DataLedger, by_uid};

@@ -1,6 +1,6 @@
 //! Runs a few seeds, and breaks each promise on purpose to show that its check fails.
 
-use manifests::wire::AgentInventory;
+use stoa_manifests::wire::AgentInventory;
 
 use super::*;
 use crate::host::{HostEvent, SimulatedHost};

@@ -1,7 +1,7 @@
 //! The user: creates, changes and deletes workloads, and keeps their latest manifests.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::storage::LOCAL_CLASS;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::storage::LOCAL_CLASS;
 use serde_json::{Value, json};
 
 use super::RestoredWorld;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use apiserver::MemoryRestoreWrite;
-use client::ListWatchUpdate;
-use manifests::bundle::TransactionVerb;
+use stoa_apiserver::MemoryRestoreWrite;
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::bundle::TransactionVerb;
 use serde_json::json;
 
 use super::{CommitChecker, SimulatedWorld};

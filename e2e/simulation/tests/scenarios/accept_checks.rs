@@ -1,6 +1,6 @@
 //! Which tasks of an accept the allocator refuses, and for which field.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
 
 use crate::external_tasks::played;

@@ -1,8 +1,8 @@
 //! Specific races between the watch streams of different kinds.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 /// Tests use the model if they are large, or need a write that the real verbs reject.
 fn cluster(backend: ScenarioBackend) -> ControllerSimulation {

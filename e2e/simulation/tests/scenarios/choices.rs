@@ -1,9 +1,9 @@
 //! An external scheduler chooses among all agents. `obstacles.rs` checks each placement rule for a choice.
 
-use controllers::core::ScoreScope;
-use controllers::model::ObjectKey;
-use manifests::accept::PlacementScores;
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_controllers::core::ScoreScope;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::accept::PlacementScores;
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 

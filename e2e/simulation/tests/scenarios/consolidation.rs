@@ -1,8 +1,8 @@
 //! What consolidation may move, and how it moves replicas.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 fn play(sim: &mut ControllerSimulation, script: &str) {
     let scenario: SimScenario = script.parse().unwrap();

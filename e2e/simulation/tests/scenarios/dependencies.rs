@@ -155,7 +155,7 @@ fn a_dependant_that_has_started_restarts_without_its_parent() {
 #[test]
 fn no_dependant_runs_on_an_outdated_result() {
     for seed in 0..4 {
-        let checked = simulation::allocator::promises::check_pipeline(seed);
+        let checked = stoa_simulation::allocator::promises::check_pipeline(seed);
         checked.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
     }
 }

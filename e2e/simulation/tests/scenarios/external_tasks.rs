@@ -1,8 +1,8 @@
 //! Where external frameworks get offers, and what their waiting tasks may do to others.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 

@@ -1,7 +1,7 @@
 //! Gangs that need one domain, and the hosts that are started for placement rules.
 
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 use crate::check;
 
@@ -248,7 +248,7 @@ fn the_explanation_follows_the_size_of_a_pod_group() {
     let mut simulation = ControllerSimulation::default();
     play(&mut simulation, ZONES);
     add_pod(&mut simulation, "j-1", "none");
-    let key = controllers::model::ObjectKey::new("default", "j-1");
+    let key = stoa_controllers::model::ObjectKey::new("default", "j-1");
     for (size, expected) in [(0, "does not exist"), (5, "1 of the 5"), (3, "1 of the 3")] {
         let patch = json!({"spec": {"pod": {"gang": {"size": size}}}});
         simulation.server.patch("tasks", &key, &patch).unwrap();
@@ -268,7 +268,7 @@ fn a_pod_group_moves_only_if_its_pods_are_replaced() {
         let mut simulation = ControllerSimulation::default();
         play(&mut simulation, ZONES);
         let patch = json!({"spec": {"ignoreDisruptions": ignores_disruptions}});
-        let pool = controllers::model::ObjectKey::new("", "p");
+        let pool = stoa_controllers::model::ObjectKey::new("", "p");
         simulation
             .server
             .patch("resourcepools", &pool, &patch)

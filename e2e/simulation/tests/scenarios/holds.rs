@@ -1,6 +1,6 @@
 //! What may use held capacity, and when waiting work is expected to start.
 
-use simulation::allocator::promises::check_expected_starts;
+use stoa_simulation::allocator::promises::check_expected_starts;
 
 use crate::check;
 

@@ -1,7 +1,7 @@
 //! Hosts that get a notice, or go silent.
 
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 /// The group `g`, whose only host runs the task `t`.
 struct SingleHost {

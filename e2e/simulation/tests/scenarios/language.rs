@@ -1,6 +1,6 @@
 //! An invalid scenario reports the line and the cause.
 
-use simulation::allocator::SimScenario;
+use stoa_simulation::allocator::SimScenario;
 
 use crate::run;
 

@@ -1,9 +1,9 @@
 //! Lost hosts, and the replacement of their tasks.
 
-use controllers::model::ObjectKey;
-use manifests::kinds::agent::UNREACHABLE_TAINT;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::kinds::agent::UNREACHABLE_TAINT;
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 

@@ -50,7 +50,7 @@ mod topology;
 mod waiting_launches;
 mod why;
 
-use simulation::allocator::{self, Error, ScenarioBackend};
+use stoa_simulation::allocator::{self, Error, ScenarioBackend};
 
 /// Runs a scenario on the real verbs and on the server model. Both must print the same, or fail at
 /// the same line.

@@ -1,9 +1,9 @@
 //! Scenarios for Mesos frameworks: multiple pools, accepting several offers at once, and
 //! termination.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::Value;
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 

@@ -5,8 +5,8 @@
 
 mod cell;
 
-use controllers::PlacementObstacle;
-use manifests::accept::RefusalCause::{
+use stoa_controllers::PlacementObstacle;
+use stoa_manifests::accept::RefusalCause::{
     self, AgentUnavailable, AgentUnsuitable, ClaimUnavailable, InsufficientResources,
 };
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
 //! An unused offer is rescinded before a task waits for it or is preempted.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 

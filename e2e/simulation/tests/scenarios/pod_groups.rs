@@ -1,11 +1,11 @@
 //! Which finished Pods count towards the minimum of a PodGroup, in the queue and in an accept.
 
-use controllers::model::ObjectKey;
-use controllers::txn::format_micro_time;
-use manifests::accept::GangId;
-use manifests::kinds::Task;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn::format_micro_time;
+use stoa_manifests::accept::GangId;
+use stoa_manifests::kinds::Task;
 use serde_json::{Value, json};
-use simulation::allocator::ControllerSimulation;
+use stoa_simulation::allocator::ControllerSimulation;
 
 use crate::gang_topology::play;
 
@@ -82,7 +82,7 @@ fn an_accept_counts_the_same_pods() {
         let tasks = [(first, finished), (second, launched)].map(|(job, status)| {
             let mut task = pod("p", job);
             task["status"] = status;
-            manifests::codec::from_value::<Task>(&task).unwrap()
+            stoa_manifests::codec::from_value::<Task>(&task).unwrap()
         });
         let gang = GangId::of(&tasks[0].spec).unwrap();
         let members = tasks.map(|task| gang.member(&task, false).unwrap());

@@ -1,8 +1,8 @@
 //! Host ports: static and dynamic port requests.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 fn play(sim: &mut ControllerSimulation, script: &str) {
     let scenario: SimScenario = script.parse().unwrap();

@@ -1,10 +1,10 @@
 //! Preemption: which tasks are evicted, and what happens to victim and preemptor.
 
-use controllers::model::ObjectKey;
-use manifests::kinds::PREEMPTION_COST_ANNOTATION;
-use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED};
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::kinds::PREEMPTION_COST_ANNOTATION;
+use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 /// A cluster whose agents start and stop tasks when the test says so.
 struct PreemptionFixture {

@@ -1,7 +1,7 @@
 //! The promises of fair sharing, on random clusters. `stoa-e2e allocation --promises`
 //! runs the full campaign.
 
-use simulation::allocator::promises::{PromiseCase, PromiseReport, tasks_beside_their_data};
+use stoa_simulation::allocator::promises::{PromiseCase, PromiseReport, tasks_beside_their_data};
 
 /// The seeds of the quick tier end here, and those of the system tier start.
 const QUICK_SEEDS: u64 = 20;
@@ -11,7 +11,7 @@ const SEEDS: u64 = 1_000;
 
 fn check_all(seeds: impl Iterator<Item = u64>) {
     let failures = seeds.filter_map(|seed| {
-        let failure = simulation::allocator::promises::check(seed).err()?;
+        let failure = stoa_simulation::allocator::promises::check(seed).err()?;
         Some(format!("seed {seed}: {failure}"))
     });
     let failures: Vec<String> = failures.collect();
@@ -101,7 +101,7 @@ fn promises_about_offers_hold() {
 #[test]
 #[ignore = "system tier: large input"]
 fn promises_about_offers_hold_on_more_seeds() {
-    let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    let seeds = std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
     check_cases(
         PromiseCase::of_offers,
         seeds.unwrap_or(QUICK_OFFER_SEEDS..600),
@@ -121,7 +121,7 @@ fn promises_hold_beside_an_extreme_tenant() {
     let seeds = (0..3).chain([
         10, 18, 49, 80, 361, 852, 1_174, 1_448, 1_467, 1_997, 3_066, 3_798, 4_378,
     ]);
-    let more = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    let more = std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
     let steps = check_cases(
         PromiseCase::of_tenants,
         seeds.chain(more.unwrap_or_default()),
@@ -164,7 +164,7 @@ fn built_in_tasks_leave_the_offers_of_a_decliner_to_an_earlier_library_scheduler
 #[test]
 #[ignore = "system tier: large input"]
 fn promises_to_schedulers_hold_on_more_seeds() {
-    let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    let seeds = std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
     check_cases(
         PromiseCase::of_schedulers,
         seeds.unwrap_or(QUICK_SCHEDULER_SEEDS..72),

@@ -1,7 +1,7 @@
 //! A smoke run of random scenarios. `stoa-e2e allocation` runs the full campaign.
 
-use simulation::allocator::elastic;
-use simulation::allocator::random::{run_script, script, shrink};
+use stoa_simulation::allocator::elastic;
+use stoa_simulation::allocator::random::{run_script, script, shrink};
 
 /// The seeds of the quick tier end here, and those of the system tier start.
 const QUICK_SEEDS: u64 = 6;
@@ -18,7 +18,7 @@ fn random_scenarios_pass_every_audit() {
 #[ignore = "system tier: large input"]
 fn more_random_scenarios_pass_every_audit() {
     let seeds = std::env::var("STOA_SEEDS").map_or(QUICK_SEEDS..SEEDS, |text| {
-        simulation::parse_seeds(&text).expect("STOA_SEEDS is a range such as 0..1000")
+        stoa_simulation::parse_seeds(&text).expect("STOA_SEEDS is a range such as 0..1000")
     });
     check_seeds(seeds);
 }

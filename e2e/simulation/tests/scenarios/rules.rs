@@ -1,6 +1,6 @@
 //! One scenario for each allocation rule that applies to both built-in and external frameworks.
 
-use simulation::allocator::{ScenarioBackend, run};
+use stoa_simulation::allocator::{ScenarioBackend, run};
 
 use crate::check;
 

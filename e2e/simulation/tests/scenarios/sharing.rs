@@ -1,9 +1,9 @@
 //! The rules of `docs/reference/scheduling.md`, in situations that users of other schedulers have
 //! reported.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 

@@ -1,8 +1,8 @@
 //! The lifetime of a task after its end, and what outlasts it.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 use crate::run;
 

@@ -1,9 +1,9 @@
 //! Reservations that belong to one task, and tasks that name or refuse a reservation.
 
-use controllers::core::ScoreScope;
-use controllers::model::ObjectKey;
+use stoa_controllers::core::ScoreScope;
+use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
-use simulation::allocator::ControllerSimulation;
+use stoa_simulation::allocator::ControllerSimulation;
 
 use crate::check;
 use crate::external_tasks::{play, played};

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{ExitCode, Output};
 
-use harness::{TestResult, error};
+use stoa_harness::{TestResult, error};
 
 use crate::cli::sources::{cargo, copy_sources};
 

@@ -4,7 +4,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 
-use malloc::LazyZeroing;
+use stoa_malloc::LazyZeroing;
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;

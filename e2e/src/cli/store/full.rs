@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use harness::fault_test::{TestReport, disk_full};
-use harness::{TestError, TestResult, nemesis};
+use stoa_harness::fault_test::{TestReport, disk_full};
+use stoa_harness::{TestError, TestResult, nemesis};
 
 /// Flags.
 #[derive(Debug, clap::Args)]

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use harness::TestResult;
-use harness::fault_test::{TestReport, kills};
+use stoa_harness::TestResult;
+use stoa_harness::fault_test::{TestReport, kills};
 
 /// Flags.
 #[derive(Debug, clap::Args)]

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use clap::ValueEnum;
-use harness::TestResult;
-use harness::fault_test::TestReport;
-use harness::fault_test::linearizability::{self, FaultMode};
-use harness::fault_test::mutants::StoreMutant;
+use stoa_harness::TestResult;
+use stoa_harness::fault_test::TestReport;
+use stoa_harness::fault_test::linearizability::{self, FaultMode};
+use stoa_harness::fault_test::mutants::StoreMutant;
 
 /// Flags.
 #[derive(Debug, clap::Args)]

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use clap::ValueEnum;
-use harness::fault_test::TestReport;
-use harness::fault_test::mutants::{MutantResult, StoreMutant, test_mutant};
-use harness::{TestError, TestResult};
+use stoa_harness::fault_test::TestReport;
+use stoa_harness::fault_test::mutants::{MutantResult, StoreMutant, test_mutant};
+use stoa_harness::{TestError, TestResult};
 
 /// Flags.
 #[derive(Debug, clap::Args)]

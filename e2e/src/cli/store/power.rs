@@ -3,9 +3,9 @@
 use std::fmt;
 
 use clap::ValueEnum;
-use harness::fault_test::TestReport;
-use harness::fault_test::power::{self, PowerLossScope};
-use harness::{TestError, TestResult, nemesis};
+use stoa_harness::fault_test::TestReport;
+use stoa_harness::fault_test::power::{self, PowerLossScope};
+use stoa_harness::{TestError, TestResult, nemesis};
 
 /// Flags.
 #[derive(Debug, clap::Args)]

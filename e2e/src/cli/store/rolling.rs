@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use harness::TestResult;
-use harness::fault_test::{TestReport, rolling};
+use stoa_harness::TestResult;
+use stoa_harness::fault_test::{TestReport, rolling};
 
 /// Flags.
 #[derive(Debug, clap::Args)]

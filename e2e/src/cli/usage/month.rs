@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::{self, ExitCode};
 use std::time::Instant;
 
-use harness::measurement::{Measurement, PerfTarget};
-use harness::process::memory_kib;
-use harness::{TestError, TestResult};
-use usage_history::{
+use stoa_harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::process::memory_kib;
+use stoa_harness::{TestError, TestResult};
+use stoa_usage_history::{
     INTERVAL_S, Options, TIERS, UsageKind, UsageScope, UsageWorker, directory_bytes,
 };
 

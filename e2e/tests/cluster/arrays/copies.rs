@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{ClusterConfig, TestCluster, host};
+use stoa_harness::{ClusterConfig, TestCluster, host};
 
 use super::{expect_success, stoa};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 
 use super::{TIMEOUT, expect_output, stoa};
 

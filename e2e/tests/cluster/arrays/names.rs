@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{TestCluster, TestResult};
+use stoa_harness::{TestCluster, TestResult};
 
 use super::stoa;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 
 use super::{expect_output, expect_success, stoa};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use harness::{TestCluster, TestResult, connect};
+use stoa_harness::{TestCluster, TestResult, connect};
 use kube::Client;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};

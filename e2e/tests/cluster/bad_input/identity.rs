@@ -1,6 +1,6 @@
 //! Clients with an expired certificate, one from another CA, or none at all.
 
-use harness::{TestCluster, TestResult, certificates, connect};
+use stoa_harness::{TestCluster, TestResult, certificates, connect};
 use kube::Client;
 
 const TASKS: &str = "/apis/stoa.dev/v1/tasks";

@@ -1,6 +1,6 @@
 //! Invalid manifests: `stoa apply` and kubectl must report the location and the problem.
 
-use harness::{TestCluster, TestResult, command};
+use stoa_harness::{TestCluster, TestResult, command};
 
 const VALID_MANIFEST: &str = "apiVersion: stoa.dev/v1
 kind: Task

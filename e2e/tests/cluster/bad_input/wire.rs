@@ -1,6 +1,6 @@
 //! Invalid requests, one per table row, with the expected status code and message.
 
-use harness::{TestResult, connect, error, objects};
+use stoa_harness::{TestResult, connect, error, objects};
 use kube::Client;
 use serde_json::{Value, json};
 

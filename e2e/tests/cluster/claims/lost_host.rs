@@ -1,7 +1,7 @@
 //! The two claims of a StatefulSet's Pod lose their host, and are imported on the other one.
 
-use harness::cluster::TestCluster;
-use harness::{TestResult, connect, error, wait};
+use stoa_harness::cluster::TestCluster;
+use stoa_harness::{TestResult, connect, error, wait};
 use kube::Client;
 use serde_json::{Value, json};
 

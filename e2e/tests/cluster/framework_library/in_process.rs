@@ -4,11 +4,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, CustomResourceExt, ResourceExt};
-use manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, TaskGroup};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, TaskGroup};
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::json;
 use stoa_framework::{Driver, DriverError, FrameworkScheduler, Round};
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::stop::StopMethod;
 
@@ -185,7 +185,7 @@ impl InterruptionCase {
             LaunchMethod::Group => format!("taskgroup/{}", self.name),
             LaunchMethod::Array | LaunchMethod::Job => format!("job/{}", self.name),
             LaunchMethod::Mesos | LaunchMethod::MesosGroup => {
-                format!("task/{}", mesos::names::task("mesos", &self.name))
+                format!("task/{}", stoa_mesos_types::names::task("mesos", &self.name))
             }
         }
     }

@@ -1,11 +1,11 @@
 //! Checks each case wherever a user sees its result.
 
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{TestCluster, TestError, TestResult, error, wait};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{TestCluster, TestError, TestResult, error, wait};
 use kube::Api;
-use manifests::dependency::DependencyState;
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::dependency::DependencyState;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 use serde::Deserialize;
 
 use super::TIMEOUT;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::Stdio;
 
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{TestCluster, TestResult, connect, host};
-use mesos::wire::MesosWireFormat;
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{TestCluster, TestResult, connect, host};
+use stoa_mesos_types::wire::MesosWireFormat;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 

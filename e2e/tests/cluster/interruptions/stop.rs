@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use controllers::evict::EvictionCause;
-use harness::{TestCluster, TestResult, connect, error, process, wait};
+use stoa_controllers::evict::EvictionCause;
+use stoa_harness::{TestCluster, TestResult, connect, error, process, wait};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
-use runtime::StopReason;
-use runtime::edge::files::run::RunDir;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_runtime::StopReason;
+use stoa_runtime::edge::files::run::RunDir;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
@@ -246,7 +246,7 @@ fn kill_executors(cluster: &TestCluster) -> TestResult<()> {
             .spec()?
             .is_some_and(|spec| spec.name.contains("executor"))
         {
-            runtime::edge::process::kill::force_kill(&run, &run.started()?.unwrap())?;
+            stoa_runtime::edge::process::kill::force_kill(&run, &run.started()?.unwrap())?;
         }
     }
     Ok(())

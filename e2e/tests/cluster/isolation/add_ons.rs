@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use harness::{TestResult, connect, error, wait};
-use manifests::wire::KUBELET_PAGES;
+use stoa_harness::{TestResult, connect, error, wait};
+use stoa_manifests::wire::KUBELET_PAGES;
 use serde_json::json;
 
 use super::tenant::{IsolationTenant, create};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use harness::mesos::http::{RawHttpRequest, round_trip};
-use harness::{TestResult, connect, error, wait};
+use stoa_harness::mesos::http::{RawHttpRequest, round_trip};
+use stoa_harness::{TestResult, connect, error, wait};
 use serde_json::{Value, json};
 
 use super::mesos::{call, send, with_credentials};
@@ -133,7 +133,7 @@ fn foreign_requests(of_a: &MesosTaskOnAgent, of_b: &MesosTaskOnAgent) -> Vec<Raw
     let launch = json!({"container_id": nested, "command": {"value": "cat stdout"}});
     all.push(agent_call("LAUNCH_NESTED_CONTAINER_SESSION", &launch));
     let input = json!({"type": "CONTAINER_ID", "container_id": of_a.container});
-    let record = ::mesos::wire::record(&agent_call("ATTACH_CONTAINER_INPUT", &input).body);
+    let record = stoa_mesos_types::wire::record(&agent_call("ATTACH_CONTAINER_INPUT", &input).body);
     let input = RawHttpRequest::new("POST", "/api/v1", record)
         .with_header("Content-Type", "application/recordio");
     all.push(input.with_header("Message-Content-Type", "application/json"));

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::transaction::AVOID_SLOW_WEBHOOKS;
+use stoa_client::transaction::AVOID_SLOW_WEBHOOKS;
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::{TestResult, connect, error, wait};
-use objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
+use stoa_harness::{TestResult, connect, error, wait};
+use stoa_objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
@@ -297,7 +297,7 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
         .chain(SESSION_SUBRESOURCES.iter().copied())
         .chain(["files/browse", "files/download?path=stdout"]);
     let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
-    let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
+    let of_cluster = stoa_apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
     let of_usage = ["", "/tasks", "/users", "/agents", "/pools"].map(|of| format!("usage{of}"));
     let routes = of_tasks.chain(of_cluster).chain(of_usage);
     let routes = routes.chain(

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use harness::{TestResult, connect, error, wait};
+use stoa_harness::{TestResult, connect, error, wait};
 use kube::Client;
-use usage_history::UsageHistory;
+use stoa_usage_history::UsageHistory;
 
 use super::transport::{IsolationClient, IsolationRequest};
 use super::{A, B};

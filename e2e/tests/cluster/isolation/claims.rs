@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use harness::{TestResult, connect, error, wait};
-use manifests::csi::SELECTED_NODE_ANNOTATION;
-use manifests::storage::RESTORED_FROM_ANNOTATION;
+use stoa_harness::{TestResult, connect, error, wait};
+use stoa_manifests::csi::SELECTED_NODE_ANNOTATION;
+use stoa_manifests::storage::RESTORED_FROM_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};

@@ -1,7 +1,7 @@
 //! What the console's terminal, search, schedule, file browser and list of images request, with
 //! B's session.
 
-use harness::{TestResult, connect, error};
+use stoa_harness::{TestResult, connect, error};
 use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};

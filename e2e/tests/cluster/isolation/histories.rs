@@ -1,6 +1,6 @@
 //! The logs and files of rows: a RunHistory of B does not lead to a run of A, even if it names that run.
 
-use harness::{TestResult, connect, error};
+use stoa_harness::{TestResult, connect, error};
 use kube::Client;
 use serde_json::json;
 

@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 
 use super::{A, B, MARKER};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::mesos::http::{self, RawHttpConnection, RawHttpRequest};
-use harness::{TestResult, error};
+use stoa_harness::mesos::http::{self, RawHttpConnection, RawHttpRequest};
+use stoa_harness::{TestResult, error};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
@@ -98,7 +98,7 @@ pub(super) async fn populate_storage(address: &str, a: &IsolationTenant) -> Test
 fn requests(framework: &str) -> Vec<RawHttpRequest> {
     let mut all = Vec::new();
     let form = format!("frameworkId={framework}&framework_id={framework}&slaveId=a1&slave_id=a1");
-    for path in mesos_master::paths() {
+    for path in stoa_mesos_master::paths() {
         let paths = [path.to_owned(), format!("{path}?{form}")];
         all.extend(paths.map(|path| RawHttpRequest::new("GET", &path, Vec::new())));
         let post = RawHttpRequest::new("POST", path, form.clone().into());
@@ -112,7 +112,7 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
     });
     let body =
         |name: &str| json!({"type": name, "framework_id": id, name.to_lowercase(): arguments});
-    for name in mesos_master::operator_calls() {
+    for name in stoa_mesos_master::operator_calls() {
         all.push(call("/api/v1", &body(&name)));
         all.push(call("/api/v1", &body(&name)).with_header("Accept", "application/x-protobuf"));
     }

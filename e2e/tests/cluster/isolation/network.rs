@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use harness::{TestCluster, TestResult, connect, error, wait};
+use stoa_harness::{TestCluster, TestResult, connect, error, wait};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 

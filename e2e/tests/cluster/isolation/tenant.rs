@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use harness::{TestResult, connect, error, wait};
+use stoa_harness::{TestResult, connect, error, wait};
 use kube::Client;
 use serde_json::{Value, json};
 

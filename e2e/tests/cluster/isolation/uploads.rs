@@ -1,7 +1,7 @@
 //! Sent files and items. B knows their names and hashes, and gets neither A's nor a colleague's files.
 
-use harness::{TestResult, error};
-use manifests::kinds::upload::Upload;
+use stoa_harness::{TestResult, error};
+use stoa_manifests::kinds::upload::Upload;
 use serde_json::json;
 
 use super::tenant::create;

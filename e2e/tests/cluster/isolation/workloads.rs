@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{TestResult, connect, error, wait};
+use stoa_harness::{TestResult, connect, error, wait};
 use serde_json::{Value, json};
 
 use super::B;

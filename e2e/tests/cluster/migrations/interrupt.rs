@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use harness::{TestResult, error, host};
+use stoa_harness::{TestResult, error, host};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStderr, Command};
@@ -104,5 +104,5 @@ async fn next_step(log: &mut Lines<BufReader<ChildStderr>>) -> TestResult<u32> {
         }
         last = line;
     }
-    Err(harness::TestError::new(format!("it has exited: {last}")))
+    Err(stoa_harness::TestError::new(format!("it has exited: {last}")))
 }

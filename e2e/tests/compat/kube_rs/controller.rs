@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use harness::{TestError, TestResult, error, wait};
+use stoa_harness::{TestError, TestResult, error, wait};
 use k8s_openapi::api::core::v1::Event as CoreEvent;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::controller::Action;

@@ -1,7 +1,7 @@
 //! Tests server-side apply through kube-rs: several field managers, conflicts, and removal of
 //! unowned fields.
 
-use harness::TestResult;
+use stoa_harness::TestResult;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};

@@ -7,8 +7,8 @@
 //! STOA_APPLY_CASES=200 cargo test --workspace --test compat kubectl::apply    # 8 by default
 //! ```
 
-use harness::prerequisite::Prerequisite;
-use harness::{TestCluster, TestResult};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestCluster, TestResult};
 use libtest_mimic::Trial;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;

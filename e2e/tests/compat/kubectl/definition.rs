@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use harness::TestResult;
+use stoa_harness::TestResult;
 
 use super::runner::KubectlRunner;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Mutex;
 
-use harness::command::CommandOutput;
-use harness::{ClusterConfig, TestCluster, TestResult, host};
+use stoa_harness::command::CommandOutput;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 
 /// The shared servers that no test is using.
 static IDLE_SERVERS: Mutex<Vec<TestCluster>> = Mutex::new(Vec::new());

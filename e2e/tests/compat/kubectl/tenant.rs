@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestResult};
+use stoa_harness::{ClusterConfig, TestResult};
 
 use super::runner::KubectlRunner;
 

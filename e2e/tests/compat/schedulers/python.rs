@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects};
 use serde_json::json;
 
 use super::{PACKAGE, apply, framework, start, wait_for};

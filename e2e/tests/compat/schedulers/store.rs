@@ -1,6 +1,6 @@
 //! The example `replicated_store`.
 
-use harness::{ClusterConfig, TestCluster, TestResult, objects};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, objects};
 use serde_json::json;
 
 use super::{apply, example, framework, start, wait_for};

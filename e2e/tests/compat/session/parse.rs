@@ -14,7 +14,7 @@
 
 use std::path::Path;
 
-use harness::{TestError, TestResult};
+use stoa_harness::{TestError, TestResult};
 
 /// The kubectl versions to which a step applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

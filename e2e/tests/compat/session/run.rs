@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::command::{self, CommandOutput};
-use harness::{TestCluster, TestResult, host, wait};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{TestCluster, TestResult, host, wait};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ObjectMeta, PostParams};
 
@@ -51,7 +51,7 @@ pub(super) async fn run_session(
             }
         }
     }
-    harness::error::ensure(differences.is_empty(), || differences)
+    stoa_harness::error::ensure(differences.is_empty(), || differences)
 }
 
 impl SessionRunner<'_> {
@@ -68,7 +68,7 @@ impl SessionRunner<'_> {
         for server in self.cluster.server_names() {
             let text = std::fs::read_to_string(self.cluster.kubeconfig(&server))?;
             let text = text.replace("namespace: default", &format!("namespace: {name}"));
-            harness::error::ensure(text.contains(&format!("namespace: {name}")), || {
+            stoa_harness::error::ensure(text.contains(&format!("namespace: {name}")), || {
                 format!("the kubeconfig of {server} names no namespace:\n{text}")
             })?;
             std::fs::write(self.kubeconfig(&server), text)?;
@@ -107,7 +107,7 @@ impl SessionRunner<'_> {
         let right = lines::output_matches(&step.stdout, &output.stdout)
             && lines::output_matches(&step.stderr, &lines::without_klog(&output.stderr))
             && output.code == Some(step.code);
-        harness::error::ensure(right, || describe_mismatch(step, &output))
+        stoa_harness::error::ensure(right, || describe_mismatch(step, &output))
     }
 
     async fn shell(&self, command: &str, server: &str) -> TestResult<CommandOutput> {

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use ::mesos::wire::MesosWireFormat;
-use harness::TestResult;
-use harness::mesos::scheduler::TestScheduler;
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::TestResult;
+use stoa_harness::mesos::scheduler::TestScheduler;
 use serde_json::{Value, json};
 
 use super::messages::{environment, is_free, scalar, with};

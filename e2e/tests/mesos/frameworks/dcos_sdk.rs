@@ -1,9 +1,9 @@
 //! A stateful service of the DC/OS SDK, such as Cassandra. The messages follow its `PodInfoBuilder`,
 //! `ResourceBuilder` and offer recommendations.
 
-use ::mesos::wire::MesosWireFormat;
-use harness::TestResult;
-use harness::mesos::scheduler::TestScheduler;
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::TestResult;
+use stoa_harness::mesos::scheduler::TestScheduler;
 use serde_json::{Value, json};
 
 use super::messages::{

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use harness::mesos::http::{self, RawHttpRequest};
-use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{TestResult, error, wait};
+use stoa_harness::mesos::http::{self, RawHttpRequest};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{TestResult, error, wait};
 use serde_json::{Value, json};
 
 pub(super) fn scalar(name: &str, value: f64) -> Value {

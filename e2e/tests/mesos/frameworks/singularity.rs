@@ -1,9 +1,9 @@
 //! Singularity's workers and services. The messages follow its `SingularityMesosTaskBuilder` and
 //! `SingularityMesosSchedulerClient`.
 
-use ::mesos::wire::MesosWireFormat;
-use harness::TestResult;
-use harness::mesos::scheduler::TestScheduler;
+use stoa_mesos_types::wire::MesosWireFormat;
+use stoa_harness::TestResult;
+use stoa_harness::mesos::scheduler::TestScheduler;
 use serde_json::{Value, json};
 
 use super::messages::{

@@ -16,7 +16,7 @@ fn health(kind: &str, fields: &str) -> String {
         text += &format!("'{time}'{}", &part[digits..]);
     }
     let yaml = format!("{{{kind}, metadata: {{}}, {text}}}");
-    let object: Value = manifests::decode::parse_value(yaml.as_bytes()).unwrap();
+    let object: Value = stoa_manifests::decode::parse_value(yaml.as_bytes()).unwrap();
     let now = Timestamp::from_second(1_000).unwrap();
     crate::of_object(&object, now).unwrap().to_string()
 }

@@ -10,7 +10,7 @@ use super::{PodOwnerKind, WorkloadView};
 /// Builds the workload `w` at generation 2, from the YAML of its spec and status fields.
 pub fn view(kind: &str, spec: &str, status: &str) -> WorkloadView {
     let fields = |text: &str| {
-        manifests::decode::parse_value(format!("{{{}}}", text.trim()).as_bytes()).unwrap()
+        stoa_manifests::decode::parse_value(format!("{{{}}}", text.trim()).as_bytes()).unwrap()
     };
     let mut status = fields(status);
     if status["observedGeneration"].is_null() {
@@ -26,7 +26,7 @@ pub fn view(kind: &str, spec: &str, status: &str) -> WorkloadView {
 
 /// Decodes YAML.
 pub fn read<K: DeserializeOwned>(yaml: &str) -> K {
-    serde_json::from_value(manifests::decode::parse_value(yaml.as_bytes()).unwrap()).unwrap()
+    serde_json::from_value(stoa_manifests::decode::parse_value(yaml.as_bytes()).unwrap()).unwrap()
 }
 
 /// Returns the rows of a table whose columns are separated by `|`.

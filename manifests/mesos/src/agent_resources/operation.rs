@@ -1,7 +1,7 @@
 //! Applies RESERVE, UNRESERVE, CREATE, DESTROY, GROW_VOLUME and SHRINK_VOLUME.
 
-use manifests::kinds::VolumeSpec;
-use manifests::resources::{DISK, Milli, Resources};
+use stoa_manifests::kinds::VolumeSpec;
+use stoa_manifests::resources::{DISK, Milli, Resources};
 use serde_json::{Value, json};
 
 use super::{AgentResources, VolumePart, describe, mount_point};

@@ -1,6 +1,6 @@
 //! Tests of operations and claims on the resources of an agent.
 
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::*;
 use crate::resource::ResourceFormat;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use manifests::bundle::TransactionVerb;
-use manifests::kinds::{API_VERSION, Reservation, VolumeSpec};
-use manifests::resources::{Milli, Resources};
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::kinds::{API_VERSION, Reservation, VolumeSpec};
+use stoa_manifests::resources::{Milli, Resources};
 use serde_json::{Value, json};
 
 use super::sum;

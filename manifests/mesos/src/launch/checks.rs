@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use manifests::kinds::MesosCheck;
+use stoa_manifests::kinds::MesosCheck;
 
 use super::{SpecDraft, TaskInfoError};
 use crate::message::{

@@ -1,6 +1,6 @@
 //! Converts a `CommandInfo`: the program, its user, its environment and its URIs.
 
-use manifests::kinds::{MesosSecretVariable, Uri};
+use stoa_manifests::kinds::{MesosSecretVariable, Uri};
 
 use super::volumes::DEFAULT_SECRET_KEY;
 use super::{SpecDraft, TaskInfoError, non_empty};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use manifests::kinds::MesosHostEntry;
-use manifests::resources::{CPUS, PIDS};
+use stoa_manifests::kinds::MesosHostEntry;
+use stoa_manifests::resources::{CPUS, PIDS};
 
 use super::{SpecDraft, TaskInfoError, non_empty};
 use crate::message::{ContainerVolume, DockerParameter, RlimitInfo, SeccompInfo};

@@ -1,7 +1,7 @@
 //! Converts `linux_info`, `rlimit_info` and `tty_info`.
 
 use k8s_openapi::api::core::v1::{Capabilities, SeccompProfile};
-use manifests::kinds::{MesosRlimit, MesosRlimitResource};
+use stoa_manifests::kinds::{MesosRlimit, MesosRlimitResource};
 use serde::Deserialize;
 use serde_json::Value;
 

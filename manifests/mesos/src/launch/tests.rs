@@ -1,6 +1,6 @@
 //! Tests the conversion of tasks and executors, by comparing specs in JSON.
 
-use manifests::validate::validate;
+use stoa_manifests::validate::validate;
 
 use super::*;
 

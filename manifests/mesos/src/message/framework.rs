@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::FrameworkSpec;
+use stoa_manifests::kinds::FrameworkSpec;
 use serde_json::Value;
 
 use super::field::{MesosId, messages};

@@ -5,9 +5,9 @@
 
 use std::fmt;
 
-use proto_codec::error::{ProtoDecodeError, ProtoErrorPath};
-use proto_codec::read::{DecodedMessage, double_to_json};
-use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
+use stoa_proto_codec::error::{ProtoDecodeError, ProtoErrorPath};
+use stoa_proto_codec::read::{DecodedMessage, double_to_json};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};

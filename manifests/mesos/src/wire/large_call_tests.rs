@@ -1,6 +1,6 @@
 //! Large calls fit the budget of values.
 
-use manifests::value_budget::count_json;
+use stoa_manifests::value_budget::count_json;
 use serde_json::json;
 
 use super::*;

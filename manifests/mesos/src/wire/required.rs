@@ -1,6 +1,6 @@
 //! Reports the required fields that are missing from a message.
 
-use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
 use super::{MalformedMesosMessage, table};

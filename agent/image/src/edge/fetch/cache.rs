@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use manifests::codec;
-use runtime::edge::files::write_atomic;
+use stoa_manifests::codec;
+use stoa_runtime::edge::files::write_atomic;
 use tokio::sync::Mutex as Turn;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -102,7 +102,7 @@ impl FetchCache {
         };
         *last_fetch = Some(LastFetch {
             at: Instant::now(),
-            error: file.as_ref().err().map(|error| client::error_chain(error)),
+            error: file.as_ref().err().map(|error| stoa_client::error_chain(error)),
         });
         file
     }
@@ -254,7 +254,7 @@ fn evict(dir: &Path, max: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use runtime::disk_space::DiskThreshold;
+    use stoa_runtime::disk_space::DiskThreshold;
 
     use super::super::disk_budget::DiskBudget;
     use super::super::download::DownloadTimeouts;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use runtime::disk_space::{DiskThreshold, shortage};
-use runtime::edge::files::disk_space::measure;
+use stoa_runtime::disk_space::{DiskThreshold, shortage};
+use stoa_runtime::edge::files::disk_space::measure;
 
 use crate::fetch::error::FetchError;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::edge::outgoing::{
+use stoa_client::edge::outgoing::{
     FailedResponse, OutgoingClient, OutgoingError, REDIRECTS_MAX, ServerTrust,
 };
-use client::edge::task_mark::AGENT_VIA;
-use client::error_chain;
+use stoa_client::edge::task_mark::AGENT_VIA;
+use stoa_client::error_chain;
 use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
 use http::{Request, Response, request};
 use http_body_util::{BodyExt, Full, Limited};

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use client::error_chain;
+use stoa_client::error_chain;
 use futures::{StreamExt, stream};
 use rustix::fs::{Mode, fchmod};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

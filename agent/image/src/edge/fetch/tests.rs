@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 
-use manifests::kinds::Uri;
-use runtime::RunSpec;
-use runtime::edge::files::run::RunClaim;
+use stoa_manifests::kinds::Uri;
+use stoa_runtime::RunSpec;
+use stoa_runtime::edge::files::run::RunClaim;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -166,7 +166,7 @@ impl<'a> Extractor<'a> {
 /// Builds the error for a corrupt archive.
 fn corrupt(error: impl Into<Box<dyn Error + Send + Sync>>) -> FetchError {
     let error = error.into();
-    FetchError::UnpackFailed(client::error_chain(&*error))
+    FetchError::UnpackFailed(stoa_client::error_chain(&*error))
 }
 
 /// Builds the error for an entry that cannot be created.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use runtime::edge::files::remove_if_present;
+use stoa_runtime::edge::files::remove_if_present;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

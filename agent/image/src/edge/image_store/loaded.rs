@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-use manifests::codec;
-use runtime::edge::files::sync_dir;
+use stoa_manifests::codec;
+use stoa_runtime::edge::files::sync_dir;
 use rustix::fs::syncfs;
 use tracing::info;
 

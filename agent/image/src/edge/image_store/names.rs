@@ -3,9 +3,9 @@
 use std::fs::{self, File};
 use std::io;
 
-use manifests::codec;
-use runtime::RunId;
-use runtime::container_spec::UnpackedImage;
+use stoa_manifests::codec;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::UnpackedImage;
 
 use super::ImageStore;
 use crate::image_store::{ImageLookup, ImageNameRecord, key};

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use runtime::RunId;
+use stoa_runtime::RunId;
 
 use super::{ImageStore, StagingPath};
 use crate::digest::Digest;

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use runtime::disk_space::DiskThreshold;
+use stoa_runtime::disk_space::DiskThreshold;
 use rustix::fs::getxattr;
 use rustix::process::{getegid, geteuid};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
@@ -46,7 +46,7 @@ impl LayerFixture {
             stop: &stop,
         };
         let unpacked = unpack(bytes, content, &self.path(""), limits);
-        unpacked.map_err(|error| client::error_chain(&error))
+        unpacked.map_err(|error| stoa_client::error_chain(&error))
     }
 
     fn unpack_uncompressed(&self, bytes: &[u8]) -> Result<BTreeSet<PathBuf>, String> {

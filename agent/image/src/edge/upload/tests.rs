@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use futures::stream;
-use manifests::kinds::upload::UploadChunk;
-use runtime::RunSpec;
-use runtime::edge::files::data_dir::AgentDataDir;
+use stoa_manifests::kinds::upload::UploadChunk;
+use stoa_runtime::RunSpec;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use rustix::process::{getegid, geteuid};
 use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use runtime::RunId;
-use runtime::edge::kernel::rootless;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::kernel::rootless;
 use tracing::warn;
 
 use super::veth::configure_port;

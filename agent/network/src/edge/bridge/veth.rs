@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::{fs, io};
 
-use runtime::Bandwidth;
-use runtime::edge::kernel::rootless;
+use stoa_runtime::Bandwidth;
+use stoa_runtime::edge::kernel::rootless;
 
 use super::{IpLease, ensure_sysctl};
 use crate::edge::namespace::NamespaceHandles;

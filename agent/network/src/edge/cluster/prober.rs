@@ -8,11 +8,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::{Api, Reflector};
+use stoa_client::{Api, Reflector};
 use k8s_openapi::api::coordination::v1::Lease;
-use manifests::kinds::agent::LEASE_NAMESPACE;
-use runtime::Bandwidth;
-use runtime::host_problem::HostProblem;
+use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
+use stoa_runtime::Bandwidth;
+use stoa_runtime::host_problem::HostProblem;
 use tokio::net::TcpSocket;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};

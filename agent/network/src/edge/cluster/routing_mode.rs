@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use manifests::kinds::pod_network::PodRouting;
-use runtime::edge::files::write_marker;
+use stoa_manifests::kinds::pod_network::PodRouting;
+use stoa_runtime::edge::files::write_marker;
 use tracing::{info, warn};
 
 #[derive(Debug)]

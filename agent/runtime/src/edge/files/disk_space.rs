@@ -5,7 +5,7 @@ use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::{RemovedFiles, RemovedFilesKind};
+use stoa_manifests::kinds::{RemovedFiles, RemovedFilesKind};
 use tracing::{info, warn};
 
 use super::data_dir::{AgentDataDir, remove_tree};

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use manifests::kinds::upload::Upload;
+use stoa_manifests::kinds::upload::Upload;
 
 const TEXT: &str = "text";
 const OFFSETS: &str = "offsets";

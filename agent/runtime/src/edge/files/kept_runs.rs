@@ -15,7 +15,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use manifests::wire::HistoryHead;
+use stoa_manifests::wire::HistoryHead;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

@@ -33,7 +33,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::RemovedFiles;
+use stoa_manifests::kinds::RemovedFiles;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;

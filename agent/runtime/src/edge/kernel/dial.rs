@@ -31,7 +31,7 @@ fn socket_for_task(address: SocketAddr) -> io::Result<TcpSocket> {
     // The kernel also routes the unspecified address to loopback.
     let ip = address.ip().to_canonical();
     if ip.is_loopback() || ip.is_unspecified() {
-        client::edge::task_mark::mark_for_task(&socket)?;
+        stoa_client::edge::task_mark::mark_for_task(&socket)?;
     }
     Ok(socket)
 }

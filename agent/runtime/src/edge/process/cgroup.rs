@@ -30,7 +30,7 @@ pub(crate) use self::oom::{
 pub(crate) use self::oom_watch::OomWatch;
 pub(super) use self::restore::enter;
 pub(super) use self::sessions::{SessionWatch, prevent_sessions};
-use manifests::kinds::agent::{NO_CPU_LIMIT, NO_MEMORY_LIMIT};
+use stoa_manifests::kinds::agent::{NO_CPU_LIMIT, NO_MEMORY_LIMIT};
 
 use crate::{CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, settings};
 

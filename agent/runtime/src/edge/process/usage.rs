@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use manifests::wire::ResourceUsageSample;
+use stoa_manifests::wire::ResourceUsageSample;
 
 use super::cgroup;
 use crate::edge::kernel::procs::{self, ProcStat};

@@ -1,6 +1,6 @@
 //! Tests of the DNS server over sockets.
 
-use client::recorder::object_reference;
+use stoa_client::recorder::object_reference;
 use domain::base::iana::Rcode;
 use domain::base::{Message, MessageBuilder};
 use domain::rdata::A;

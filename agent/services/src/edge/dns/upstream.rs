@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use client::random_u64;
+use stoa_client::random_u64;
 use domain::base::Message;
 use domain::base::iana::Rcode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

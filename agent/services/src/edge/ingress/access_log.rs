@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use http::header::{HOST, REFERER, USER_AGENT};
 use http::{Request, StatusCode};
-use log_throttle::LogThrottle;
-use runtime::edge::kernel::clock;
+use stoa_log_throttle::LogThrottle;
+use stoa_runtime::edge::kernel::clock;
 use serde::Serialize;
 use tracing::warn;
 

@@ -10,7 +10,7 @@ use http::header::{
 };
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use manifests::ingress::{AccessRules, AuthHost, BasicAuth, EditedMessage, ExternalAuth};
+use stoa_manifests::ingress::{AccessRules, AuthHost, BasicAuth, EditedMessage, ExternalAuth};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

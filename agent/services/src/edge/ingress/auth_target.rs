@@ -3,12 +3,12 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use client::edge::dialler::DialledStream;
-use client::edge::outgoing::ServerTrust;
+use stoa_client::edge::dialler::DialledStream;
+use stoa_client::edge::outgoing::ServerTrust;
 use http::request::Parts;
 use http::{Request, response};
 use http_body_util::{BodyExt, Either, Full, Limited};
-use manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
+use stoa_manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;

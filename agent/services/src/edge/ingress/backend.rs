@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use client::edge::dialler::{DialledStream, Http1Driver};
+use stoa_client::edge::dialler::{DialledStream, Http1Driver};
 use http::{Request, Response};
 use http_body_util::{Either, Full, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use manifests::wire::ConfigData;
+use stoa_manifests::wire::ConfigData;
 use rustls::ServerConfig;
 use rustls::crypto::ring::{default_provider, sign};
 use rustls::server::danger::ClientCertVerifier;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use client::recorder::EventReport;
+use stoa_client::recorder::EventReport;
 use http::StatusCode;
 
 use super::IngressContext;

@@ -10,7 +10,7 @@ use http_body_util::{Either, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use manifests::ingress::EditedMessage;
+use stoa_manifests::ingress::EditedMessage;
 use tokio::io::copy_bidirectional;
 
 use super::admission::admit;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use manifests::ingress::BackendProtocol;
+use stoa_manifests::ingress::BackendProtocol;
 
 use super::backend::BackendConnection;
 use crate::balancer::EndpointBalancer;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
-use manifests::wire::ConfigData;
+use stoa_manifests::wire::ConfigData;
 use serde::{Deserialize, Serialize};
 
 use super::IngressContext;

@@ -5,11 +5,11 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::reflector::WatchedKey;
+use stoa_client::reflector::WatchedKey;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use log_throttle::LogThrottle;
-use manifests::wire::{
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::wire::{
     ConfigData, INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse,
 };

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::edge::dialler::{DialledStream, unverified_tls};
+use stoa_client::edge::dialler::{DialledStream, unverified_tls};
 use http::header::{HOST, TE, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, Either, Full, LengthLimitError};
 use hyper::body::{Body, Incoming};
-use manifests::ingress::{BackendProtocol, IngressSettings};
+use stoa_manifests::ingress::{BackendProtocol, IngressSettings};
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
-use client::ListWatchUpdate;
+use stoa_client::ListWatchUpdate;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use manifests::codec;
-use runtime::RunId;
-use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::journal::output_path;
-use runtime::edge::files::output::instances::{LogInstance, LogInstances};
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::segments::{LogPosition, LogSegments};
-use runtime::edge::process::follow::spec_or_default;
+use stoa_manifests::codec;
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::files::journal::output_path;
+use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::segments::{LogPosition, LogSegments};
+use stoa_runtime::edge::process::follow::spec_or_default;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

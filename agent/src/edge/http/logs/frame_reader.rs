@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use runtime::edge::files::journal::{OutputFrame, PilotOutput};
-use runtime::edge::files::segments::LogPosition;
-use runtime::edge::files::time_index::LogTimeEntry;
+use stoa_runtime::edge::files::journal::{OutputFrame, PilotOutput};
+use stoa_runtime::edge::files::segments::LogPosition;
+use stoa_runtime::edge::files::time_index::LogTimeEntry;
 
 use super::LogReadOptions;
 use super::pending::{LinesBackwards, PendingOutput, StreamReader};

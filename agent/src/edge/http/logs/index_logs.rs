@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::vec;
 
 use bytes::Bytes;
-use manifests::wire::IndexLogHeader;
-use manifests::workload::IndexSet;
-use runtime::edge::files::journal::{JournaledRun, JournaledRuns, PilotOutput};
-use runtime::edge::files::run::RunDir;
-use runtime::pilot::IndexRunId;
+use stoa_manifests::wire::IndexLogHeader;
+use stoa_manifests::workload::IndexSet;
+use stoa_runtime::edge::files::journal::{JournaledRun, JournaledRuns, PilotOutput};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::pilot::IndexRunId;
 
 use super::pilot_log::PilotLog;
 use super::{CHUNK_BYTES, LogReadOptions};

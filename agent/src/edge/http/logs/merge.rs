@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use runtime::edge::files::output::instances::{LogInstance, LogInstances};
-use runtime::edge::files::segments::LogSegments;
+use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use stoa_runtime::edge::files::segments::LogSegments;
 
 use super::pending::StreamReader;
 use super::reader::SegmentReader;

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::{io, mem};
 
 use bytes::Bytes;
-use runtime::edge::files::segments::LogPosition;
-use runtime::edge::files::time_index::LogTimeEntry;
+use stoa_runtime::edge::files::segments::LogPosition;
+use stoa_runtime::edge::files::time_index::LogTimeEntry;
 
 /// A read position in stdout or stderr.
 pub(super) trait StreamReader {

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
-use runtime::edge::files::journal::{JournaledRun, PilotOutput};
-use runtime::edge::files::run::RunDir;
-use runtime::edge::files::segments::LogPosition;
+use stoa_runtime::edge::files::journal::{JournaledRun, PilotOutput};
+use stoa_runtime::edge::files::run::RunDir;
+use stoa_runtime::edge::files::segments::LogPosition;
 
 use super::LogReadOptions;
 use super::frame_reader::{FrameReader, OutputPart};

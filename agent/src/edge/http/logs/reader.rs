@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
-use runtime::edge::files::segments::{LogPosition, LogSegments};
-use runtime::edge::files::time_index::{self, LogTimeEntry};
+use stoa_runtime::edge::files::segments::{LogPosition, LogSegments};
+use stoa_runtime::edge::files::time_index::{self, LogTimeEntry};
 
 use super::pending::{LinesBackwards, PendingOutput, StreamReader};
 use super::{CHUNK_BYTES, LogReadOptions};

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::Write;
 
 use futures::StreamExt;
-use runtime::LogRotation;
-use runtime::edge::files::output::LogWriter;
-use runtime::edge::files::output::pump::LogPump;
-use runtime::edge::files::segments::MAIN_PROCESS;
+use stoa_runtime::LogRotation;
+use stoa_runtime::edge::files::output::LogWriter;
+use stoa_runtime::edge::files::output::pump::LogPump;
+use stoa_runtime::edge::files::segments::MAIN_PROCESS;
 
 use super::*;
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use client::Backoff;
-use runtime::edge::kernel::{clock, host};
-use runtime::edge::process::{Login, prepare, use_login};
-use runtime::{ExitCause, RunExit, RunId, RunSpec};
+use stoa_client::Backoff;
+use stoa_runtime::edge::kernel::{clock, host};
+use stoa_runtime::edge::process::{Login, prepare, use_login};
+use stoa_runtime::{ExitCause, RunExit, RunId, RunSpec};
 
 use super::{BlockingJobKind, EffectRunner, standard_devices, start_failure};
 use crate::edge::start_wait::{WAIT_MAX, wait_for};

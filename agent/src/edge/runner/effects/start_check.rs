@@ -9,12 +9,12 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::BoxFuture;
-use manifests::kinds::agent::{CANNOT_START_RUNS, is_about_limits};
-use manifests::resources::Resources;
-use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
-use runtime::edge::files::disk_space::measure;
-use runtime::exit::ToleratedInterruptions;
-use runtime::{CgroupLimits, ExitCause, RunId, RunRequests, RunSpec};
+use stoa_manifests::kinds::agent::{CANNOT_START_RUNS, is_about_limits};
+use stoa_manifests::resources::Resources;
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use stoa_runtime::edge::files::disk_space::measure;
+use stoa_runtime::exit::ToleratedInterruptions;
+use stoa_runtime::{CgroupLimits, ExitCause, RunId, RunRequests, RunSpec};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use runtime::edge::process::{follow, interrupted};
-use runtime::{DowntimeCause, ExitCause, RunId, RunSpec, StartBlocker};
+use stoa_runtime::edge::process::{follow, interrupted};
+use stoa_runtime::{DowntimeCause, ExitCause, RunId, RunSpec, StartBlocker};
 use tracing::{info, warn};
 
 use super::{BlockingJobKind, EffectRunner, RETRY_DELAY};

@@ -1,8 +1,8 @@
 //! Calls a plugin's controller service. The Volume or the VolumeAttachment is the record of intent.
 
-use client::Api;
-use client::error_chain;
-use csi::message::{
+use stoa_client::Api;
+use stoa_client::error_chain;
+use stoa_csi::message::{
     self, CapacityRange, ControllerExpandVolumeRequest, ControllerPublishVolumeRequest,
     ControllerUnpublishVolumeRequest, CreateVolumeRequest, CsiTopology, DeleteVolumeRequest,
     StringMap, TopologyRequirement, VolumeCapability,
@@ -12,10 +12,10 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use manifests::csi::{CsiSecret, METADATA_PARAMETERS, RESERVED_PREFIX};
-use manifests::kinds::{CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus};
-use manifests::storage::{BLOCK, VOLUME_NAMESPACE};
-use manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
+use stoa_manifests::csi::{CsiSecret, METADATA_PARAMETERS, RESERVED_PREFIX};
+use stoa_manifests::kinds::{CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus};
+use stoa_manifests::storage::{BLOCK, VOLUME_NAMESPACE};
+use stoa_manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 use serde_json::json;
 
 use super::plugins::PluginClient;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{LocalVolumeSource, NFSVolumeSource, PersistentVolumeSpec};
-use manifests::storage::is_block_volume;
+use stoa_manifests::storage::is_block_volume;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use tokio::process::Command;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use csi::message::{
+use stoa_csi::message::{
     self, CapabilitiesResponse, ControllerGetCapabilitiesRequest, CsiCall,
     GetPluginCapabilitiesRequest, GetPluginInfoRequest, NodeGetCapabilitiesRequest,
     NodeGetInfoRequest, ProbeRequest, RegistrationInfoRequest, RegistrationStatus,
 };
-use manifests::kinds::CsiPlugin;
-use manifests::names;
+use stoa_manifests::kinds::CsiPlugin;
+use stoa_manifests::names;
 
 use crate::volume::csi::PluginDescription;
 
@@ -51,7 +51,7 @@ pub(super) async fn register(registrar: &Path) -> Result<(PathBuf, PluginDescrip
 }
 
 pub(super) async fn probe(socket: &Path) -> Result<(), String> {
-    let response = csi::call(socket, ProbeRequest {}, PROBE_TIMEOUT).await;
+    let response = stoa_csi::call(socket, ProbeRequest {}, PROBE_TIMEOUT).await;
     match response.map_err(|error| error.to_string())?.ready {
         Some(false) => Err("it is not ready".to_owned()),
         Some(true) | None => Ok(()),
@@ -60,7 +60,7 @@ pub(super) async fn probe(socket: &Path) -> Result<(), String> {
 
 /// Makes a call that an instance of the plugin need not have.
 async fn optional<C: CsiCall>(socket: &Path, request: C) -> Result<Option<C::Response>, String> {
-    match csi::call(socket, request, PROBE_TIMEOUT).await {
+    match stoa_csi::call(socket, request, PROBE_TIMEOUT).await {
         Err(error) if error.is_unimplemented() => Ok(None),
         response => response.map(Some).map_err(|error| error.to_string()),
     }
@@ -91,7 +91,7 @@ pub(super) async fn describe(socket: &Path) -> Result<PluginDescription, String>
     let mut labels = topology.iter();
     let invalid =
         labels.find_map(|(key, value)| names::label_key(key).or(names::label_value(value)));
-    if let Some(problem) = invalid.or(names::label_key(&manifests::csi::driver_label(&driver))) {
+    if let Some(problem) = invalid.or(names::label_key(&stoa_manifests::csi::driver_label(&driver))) {
         return Err(format!(
             "its name and its topology must be valid as labels: {problem}"
         ));

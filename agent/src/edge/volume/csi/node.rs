@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use client::Backoff;
-use csi::message;
+use stoa_client::Backoff;
+use stoa_csi::message;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use manifests::codec;
-use manifests::storage::{READ_WRITE_ONCE_POD, is_block_volume};
-use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
-use runtime::container_spec::RunContainers;
-use runtime::edge::files::{sync_dir, write_atomic};
-use runtime::edge::kernel::clock;
-use runtime::{RunId, RunSpec};
+use stoa_manifests::codec;
+use stoa_manifests::storage::{READ_WRITE_ONCE_POD, is_block_volume};
+use stoa_manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::edge::files::{sync_dir, write_atomic};
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::{RunId, RunSpec};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Api;
-use client::error_chain;
-use csi::CsiError;
-use csi::message::CsiCall;
+use stoa_client::Api;
+use stoa_client::error_chain;
+use stoa_csi::CsiError;
+use stoa_csi::message::CsiCall;
 use futures::future::join_all;
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::agent::ignored_label_warning;
-use manifests::kinds::{Agent, CsiPlugin};
+use stoa_manifests::kinds::agent::ignored_label_warning;
+use stoa_manifests::kinds::{Agent, CsiPlugin};
 
 use serde_json::json;
 use tokio::sync::watch;
@@ -63,7 +63,7 @@ impl PluginClient {
         } else {
             &self.socket
         };
-        csi::call(socket, request, self.timeout).await
+        stoa_csi::call(socket, request, self.timeout).await
     }
 
     async fn connect(found: &Path, is_registrar: bool, timeout: Duration) -> Result<Self, String> {

@@ -4,12 +4,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use csi::message::{
+use stoa_csi::message::{
     self, CapacityRange, NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest,
     VolumeCapability,
 };
-use manifests::csi::{CsiSecret, RESERVED_PREFIX, TASK_ATTRIBUTES};
-use manifests::wire::{CsiResponse, CsiVolumeAccess};
+use stoa_manifests::csi::{CsiSecret, RESERVED_PREFIX, TASK_ATTRIBUTES};
+use stoa_manifests::wire::{CsiResponse, CsiVolumeAccess};
 use tokio::task::spawn_blocking;
 
 use super::node::{CsiVolumeDir, path_text};

@@ -4,9 +4,9 @@
 use std::fs;
 use std::time::Duration;
 
-use csi::message::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
-use manifests::wire::CsiRequest;
-use runtime::RunId;
+use stoa_csi::message::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
+use stoa_manifests::wire::CsiRequest;
+use stoa_runtime::RunId;
 use tokio::time::sleep;
 
 use super::node::{CsiVolumeDir, path_text, removed};

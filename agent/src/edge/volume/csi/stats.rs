@@ -2,8 +2,8 @@
 
 use std::io;
 
-use csi::message::{GET_VOLUME_STATS, NodeGetVolumeStatsRequest};
-use runtime::RunId;
+use stoa_csi::message::{GET_VOLUME_STATS, NodeGetVolumeStatsRequest};
+use stoa_runtime::RunId;
 
 use super::CsiVolumes;
 use super::node::path_text;

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::{io, iter};
 
-use runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
-use runtime::edge::files::disk_space::measure;
+use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
+use stoa_runtime::edge::files::disk_space::measure;
 use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
 use tracing::debug;

@@ -15,13 +15,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use manifests::codec;
-use manifests::kinds::VolumeObject;
-use manifests::restore::volume_record;
-use runtime::RunId;
-use runtime::disk_space::DiskThreshold;
-use runtime::edge::files::data_dir::remove_tree;
-use runtime::edge::files::{sync_dir, write_atomic};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::restore::volume_record;
+use stoa_runtime::RunId;
+use stoa_runtime::disk_space::DiskThreshold;
+use stoa_runtime::edge::files::data_dir::remove_tree;
+use stoa_runtime::edge::files::{sync_dir, write_atomic};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 

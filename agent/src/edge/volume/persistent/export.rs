@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use image::edge::volume_archive::pack;
+use stoa_image::edge::volume_archive::pack;
 
 use super::directory::PersistentDir;
 use super::snapshot::SnapshotPause;

@@ -6,9 +6,9 @@
 use std::io;
 
 use kube::ResourceExt;
-use manifests::kinds::VolumeObject;
-use manifests::storage::{FILLING_UP, VOLUME_NAMESPACE};
-use runtime::{RunId, StopReason};
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::storage::{FILLING_UP, VOLUME_NAMESPACE};
+use stoa_runtime::{RunId, StopReason};
 use tracing::{info, warn};
 
 use super::directory::{self, PersistentDir};

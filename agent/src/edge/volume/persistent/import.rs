@@ -8,9 +8,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use image::edge::volume_archive::{VolumeUnpackRules, unpack};
-use manifests::kinds::VolumeObject;
-use runtime::edge::files::data_dir::remove_tree;
+use stoa_image::edge::volume_archive::{VolumeUnpackRules, unpack};
+use stoa_manifests::kinds::VolumeObject;
+use stoa_runtime::edge::files::data_dir::remove_tree;
 use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
 use rustix::process::{getegid, geteuid};
 use tracing::warn;

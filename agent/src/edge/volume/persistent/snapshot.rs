@@ -17,8 +17,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use runtime::disk_space::{DiskThreshold, format_bytes};
-use runtime::edge::files::data_dir::remove_tree;
+use stoa_runtime::disk_space::{DiskThreshold, format_bytes};
+use stoa_runtime::edge::files::data_dir::remove_tree;
 use tracing::warn;
 
 use self::freeze::VolumeFreezer;

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use runtime::RunId;
+use stoa_runtime::RunId;
 
 use super::{PersistentVolumes, directory};
 use crate::edge::volume::claim_usage::file_system_stats;

@@ -6,8 +6,8 @@ mod workers;
 
 use std::process::Command;
 
-use manifests::kinds::{VolumePhase, VolumeStatus};
-use manifests::storage::AWAITS_IMPORT_ANNOTATION;
+use stoa_manifests::kinds::{VolumePhase, VolumeStatus};
+use stoa_manifests::storage::AWAITS_IMPORT_ANNOTATION;
 use serde_json::json;
 
 use super::directory::{CREATION, DELETION, initial_record};

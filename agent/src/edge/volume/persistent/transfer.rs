@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use image::edge::volume_archive::OmissionSink;
-use manifests::kinds::{VolumeObject, VolumePhase};
+use stoa_image::edge::volume_archive::OmissionSink;
+use stoa_manifests::kinds::{VolumeObject, VolumePhase};
 use serde::Deserialize;
 use tokio::time::timeout;
 

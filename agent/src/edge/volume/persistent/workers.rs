@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::error_chain;
-use manifests::kinds::VolumeObject;
-use runtime::edge::keyed_mutex::KeyedMutex;
+use stoa_client::error_chain;
+use stoa_manifests::kinds::VolumeObject;
+use stoa_runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;

@@ -7,7 +7,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use client::edge::task_mark::{AGENT_UID, AGENT_VIA};
+use stoa_client::edge::task_mark::{AGENT_UID, AGENT_VIA};
 use http::HeaderMap;
 use http::header::VIA;
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use client::{Api, ListWatchUpdate, Reflector};
+use stoa_client::{Api, ListWatchUpdate, Reflector};
 use kube::Client;
 use kube::api::GetParams;
-use manifests::kinds::{Agent, Offer};
+use stoa_manifests::kinds::{Agent, Offer};
 use tokio::time::Instant;
 
 use super::FrameworkStream;

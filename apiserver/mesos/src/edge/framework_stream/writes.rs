@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use client::Api;
+use stoa_client::Api;
 use futures::StreamExt;
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::{Framework, Task};
+use stoa_manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
-use mesos::message::OfferOperation;
-use mesos::names;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_mesos_types::message::OfferOperation;
+use stoa_mesos_types::names;
 
 use crate::edge::calls::SchedulerCallContext;
 use crate::edge::now_ms;

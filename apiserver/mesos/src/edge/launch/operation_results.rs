@@ -1,9 +1,9 @@
 //! The calls that acknowledge and reconcile the results of offer operations.
 
-use client::Api;
+use stoa_client::Api;
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::Framework;
-use mesos::message::{AcknowledgeCall, OfferOperationStatus, ReconcileOperationsCall};
+use stoa_manifests::kinds::Framework;
+use stoa_mesos_types::message::{AcknowledgeCall, OfferOperationStatus, ReconcileOperationsCall};
 use serde_json::json;
 
 use crate::edge::calls::SchedulerCallContext;

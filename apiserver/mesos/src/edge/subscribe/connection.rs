@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use client::Api;
+use stoa_client::Api;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{GetParams, Patch, PatchParams, PostParams};
-use manifests::kinds::{Connection, Framework};
+use stoa_manifests::kinds::{Connection, Framework};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 

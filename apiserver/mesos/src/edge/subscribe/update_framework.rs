@@ -1,11 +1,11 @@
 //! The UPDATE_FRAMEWORK call, and changes to the spec of a subscribed framework.
 
-use client::Api;
+use stoa_client::Api;
 use http::StatusCode;
 use kube::api::PostParams;
-use manifests::kinds::{Framework, FrameworkSpec};
-use mesos::message::{FrameworkInfo, SubscribeCall};
-use mesos_listener::MesosResponse;
+use stoa_manifests::kinds::{Framework, FrameworkSpec};
+use stoa_mesos_types::message::{FrameworkInfo, SubscribeCall};
+use stoa_mesos_listener::MesosResponse;
 
 use super::{ATTEMPTS_MAX, SubscribeError, ensure_pool};
 use crate::auth::MesosCaller;
@@ -22,13 +22,13 @@ pub(in crate::edge) async fn update(
 ) -> MesosResponse {
     let info = &body.framework_info;
     if let Some(reason) = check::framework_info_error(info) {
-        return mesos_listener::text(StatusCode::BAD_REQUEST, reason);
+        return stoa_mesos_listener::text(StatusCode::BAD_REQUEST, reason);
     }
     let options = match OfferOptions::from_call(&body) {
         Ok(options) => options,
-        Err(reason) => return mesos_listener::text(StatusCode::BAD_REQUEST, reason),
+        Err(reason) => return stoa_mesos_listener::text(StatusCode::BAD_REQUEST, reason),
     };
-    let name = mesos::names::framework_name(info.id.as_deref().unwrap_or_default());
+    let name = stoa_mesos_types::names::framework_name(info.id.as_deref().unwrap_or_default());
     let changed = modify_spec(caller, &name, |spec| {
         let merged = check::updated_info(FrameworkInfo::from_spec(spec).unwrap_or_default(), info)?;
         let revived = spec.demand.as_ref().map_or(0, |demand| demand.revived);
@@ -37,16 +37,16 @@ pub(in crate::edge) async fn update(
     })
     .await;
     if let Err((code, reason)) = changed {
-        return mesos_listener::text(code, reason);
+        return stoa_mesos_listener::text(code, reason);
     }
     for pool in &options.pools {
         if let Err(SubscribeError::Rejected(reason) | SubscribeError::Unavailable(reason)) =
             ensure_pool(context, caller, pool).await
         {
-            return mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason);
+            return stoa_mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason);
         }
     }
-    mesos_listener::text(StatusCode::OK, "")
+    stoa_mesos_listener::text(StatusCode::OK, "")
 }
 
 /// Modifies a framework's spec, retrying on conflicts.
@@ -59,7 +59,7 @@ pub(in crate::edge) async fn modify_spec(
     let failed = |error: kube::Error| {
         let code =
             StatusCode::from_u16(status_code(&error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-        (code, client::ApiRequestError::from(error).to_string())
+        (code, stoa_client::ApiRequestError::from(error).to_string())
     };
     for _ in 0..ATTEMPTS_MAX {
         let found = frameworks.get_opt(name).await.map_err(failed)?;

@@ -1,9 +1,9 @@
 //! Deactivating, reactivating and draining agents, and marking them gone.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::duration::Span;
-use manifests::kinds::{Agent, Task};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{Agent, Task};
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
 use super::operation;

@@ -1,10 +1,10 @@
 //! Weights and quotas of roles.
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::{API_VERSION, Quota};
-use manifests::resources::ResourceList;
-use mesos::message::WeightInfo;
-use mesos::names;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{API_VERSION, Quota};
+use stoa_manifests::resources::ResourceList;
+use stoa_mesos_types::message::WeightInfo;
+use stoa_mesos_types::names;
 use serde_json::{Map, Value, json};
 
 use super::operation;

@@ -1,7 +1,7 @@
 //! Reservations and persistent volumes through the operator API.
 
-use manifests::bundle::Transaction;
-use mesos::agent_resources::{OperationAuthor, OperationError};
+use stoa_manifests::bundle::Transaction;
+use stoa_mesos_types::agent_resources::{OperationAuthor, OperationError};
 use serde_json::Value;
 
 use crate::operator::error::OperatorError;
@@ -31,7 +31,7 @@ pub(crate) fn plan(
     body: &Value,
 ) -> Result<Transaction, OperatorError> {
     let operation = serde_json::json!({kind.to_ascii_lowercase(): body});
-    if let Some(reason) = mesos::fields::rejection("Offer.Operation", &operation) {
+    if let Some(reason) = stoa_mesos_types::fields::rejection("Offer.Operation", &operation) {
         return Err(OperatorError::bad_request(reason));
     }
     let name = body["agent_id"]["value"].as_str().unwrap_or_default();

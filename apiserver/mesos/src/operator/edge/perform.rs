@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::Api;
-use client::{Backoff, TransactionOutcome, submit, transaction};
+use stoa_client::Api;
+use stoa_client::{Backoff, TransactionOutcome, submit, transaction};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{ListParams, Patch, PatchParams};
-use manifests::bundle::{
+use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionResult, TransactionVerb,
 };
-use manifests::kinds::{Framework, Task};
+use stoa_manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -376,10 +376,10 @@ fn written_versions<'a>(
 }
 
 fn to_operator_error(error: kube::Error) -> OperatorError {
-    match client::ApiRequestError::from(error) {
-        client::ApiRequestError::Status(failure) => (*failure).into(),
-        unreached @ client::ApiRequestError::NoResponse(_) => {
-            OperatorError::unavailable(client::error_chain(&unreached))
+    match stoa_client::ApiRequestError::from(error) {
+        stoa_client::ApiRequestError::Status(failure) => (*failure).into(),
+        unreached @ stoa_client::ApiRequestError::NoResponse(_) => {
+            OperatorError::unavailable(stoa_client::error_chain(&unreached))
         }
     }
 }

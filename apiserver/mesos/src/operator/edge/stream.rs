@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use mesos::wire::{self, MesosMessageType, MesosWireFormat};
-use mesos_listener::{MesosBody, MesosResponse, RecordSender, RecordStreamLimits};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_mesos_listener::{MesosBody, MesosResponse, RecordSender, RecordStreamLimits};
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, interval_at};
@@ -126,7 +126,7 @@ pub(crate) async fn subscribe(
         return Err(OperatorError::unavailable(message));
     }
     let (snapshot, events) = context.cache.subscribe(&context.master.client).await?;
-    let (sender, body) = mesos_listener::record_stream(RecordStreamLimits::default());
+    let (sender, body) = stoa_mesos_listener::record_stream(RecordStreamLimits::default());
     let cache = context.cache.clone();
     let visibility = CallerVisibility::compute(&snapshot, |plural, namespace| {
         may_watch(caller, plural, namespace)

@@ -1,12 +1,12 @@
 //! Tasks, frameworks and agents in the format of the legacy endpoints: ids are plain strings and
 //! resources are a map.
 
-use manifests::kinds::{Agent, Framework};
-use manifests::lifecycle::TaskState;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, REVOCABLE_CPUS, Ranges, Resources};
-use mesos::message::{ExecutorInfo, MesosLabels, MesosTaskStatus, OperatorTask, without_nulls};
-use mesos::status::state;
-use mesos::{amounts, names};
+use stoa_manifests::kinds::{Agent, Framework};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, REVOCABLE_CPUS, Ranges, Resources};
+use stoa_mesos_types::message::{ExecutorInfo, MesosLabels, MesosTaskStatus, OperatorTask, without_nulls};
+use stoa_mesos_types::status::state;
+use stoa_mesos_types::{amounts, names};
 use serde_json::{Map, Value, json};
 
 use crate::operator::message::{self, parse_json};
@@ -165,7 +165,7 @@ pub(crate) fn agent_identity(name: &str, agent: &Agent) -> Value {
     let (hostname, port) = message::host_and_port(name, agent);
     without_nulls(json!({
         "id": name, "hostname": hostname, "port": port, "attributes": agent.spec.attributes,
-        "domain": mesos::offer::domain(&agent.spec.attributes),
+        "domain": stoa_mesos_types::offer::domain(&agent.spec.attributes),
     }))
 }
 

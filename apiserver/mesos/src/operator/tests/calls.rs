@@ -1,6 +1,6 @@
 //! The v1 API: call validation, responses and subscriber events.
 
-use manifests::kinds::{Agent, Framework, Task};
+use stoa_manifests::kinds::{Agent, Framework, Task};
 
 use super::*;
 use crate::operator::call::decode_call;

@@ -1,7 +1,7 @@
 //! Mutating calls: for each state and call, the expected writes or error code.
 
-use manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
-use manifests::kinds::{Agent, Reservation, Task};
+use stoa_manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::{Agent, Reservation, Task};
 
 use super::*;
 use crate::operator::change::{agents, maintenance, pools, reservations};

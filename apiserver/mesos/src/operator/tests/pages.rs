@@ -177,7 +177,7 @@ fn metrics_have_mesos_names() {
 
 #[test]
 fn revocable_cpus_are_counted_apart() {
-    use manifests::kinds::{Agent, Task};
+    use stoa_manifests::kinds::{Agent, Task};
     let mut snapshot = cluster();
     let mut idle = agent("a1", "Ready", false);
     idle["status"]["revocable"] = json!({"cpus": "2"});

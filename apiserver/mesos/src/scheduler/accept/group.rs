@@ -3,9 +3,9 @@
 mod share;
 mod validate;
 
-use manifests::kinds::TaskSpec;
-use mesos::message::{ExecutorInfo, OfferOperation, TaskInfo};
-use mesos::{launch, names};
+use stoa_manifests::kinds::TaskSpec;
+use stoa_mesos_types::message::{ExecutorInfo, OfferOperation, TaskInfo};
+use stoa_mesos_types::{launch, names};
 
 use super::{AcceptPlanner, LaunchOperation};
 use crate::scheduler::session::GROUP_LABEL;

@@ -1,10 +1,10 @@
 //! Applies the operations of an ACCEPT to the offered resources: what tasks take, and the operations
 //! on reservations and volumes.
 
-use manifests::kinds::AcceptedTask;
-use mesos::agent_resources::{ClaimedResources, OperationAuthor};
-use mesos::message::{OfferOperation, TaskInfo};
-use mesos::status::FrameworkCapabilities;
+use stoa_manifests::kinds::AcceptedTask;
+use stoa_mesos_types::agent_resources::{ClaimedResources, OperationAuthor};
+use stoa_mesos_types::message::{OfferOperation, TaskInfo};
+use stoa_mesos_types::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
 use super::{AcceptPlanner, task_infos};
@@ -82,7 +82,7 @@ impl AcceptPlanner<'_> {
     }
 
     fn try_convert(&mut self, kind: &str, operation: &Value) -> Result<Vec<Value>, String> {
-        mesos::fields::rejection("Offer.Operation", operation).map_or(Ok(()), Err)?;
+        stoa_mesos_types::fields::rejection("Offer.Operation", operation).map_or(Ok(()), Err)?;
         let capabilities = FrameworkCapabilities::from_info(self.info);
         let author = OperationAuthor {
             principal: self.info.known_principal(),
@@ -108,7 +108,7 @@ impl AcceptPlanner<'_> {
             .collect();
         if capabilities.multi_role {
             for resource in &mut list {
-                resource["allocation_info"] = json!({"role": mesos::names::role(self.pool)});
+                resource["allocation_info"] = json!({"role": stoa_mesos_types::names::role(self.pool)});
             }
         }
         Ok(list)

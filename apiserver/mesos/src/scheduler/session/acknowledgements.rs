@@ -11,8 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::Task;
-use mesos::message::MesosTaskStatus;
+use stoa_manifests::kinds::Task;
+use stoa_mesos_types::message::MesosTaskStatus;
 
 use super::{SchedulerSession, SessionEffect, SessionTask};
 use crate::scheduler::revision_of;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::Offer;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Offer;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{SchedulerSession, SessionTask};
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::Maintenance;
+use stoa_manifests::kinds::Maintenance;
 use serde_json::Value;
 
 use super::{SchedulerSession, SessionEffect, events};
@@ -71,7 +71,7 @@ impl SchedulerSession {
 
             *created += 1;
             let id = format!("inverse-{}-{created}", self.stream);
-            let unavailability = mesos::offer::unavailability(window);
+            let unavailability = stoa_mesos_types::offer::unavailability(window);
             effects.push(SessionEffect::Send(events::inverse_offer(
                 &id,
                 framework,

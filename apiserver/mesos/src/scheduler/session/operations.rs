@@ -1,7 +1,7 @@
 //! Delivers the results of offer operations until the framework acknowledges them.
 
-use manifests::kinds::Framework;
-use mesos::message::OfferOperationStatus;
+use stoa_manifests::kinds::Framework;
+use stoa_mesos_types::message::OfferOperationStatus;
 
 use super::{RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect};
 use crate::scheduler::events;

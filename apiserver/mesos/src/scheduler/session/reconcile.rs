@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mesos::message::{MesosTaskStatus, TaskCall};
-use mesos::status;
+use stoa_mesos_types::message::{MesosTaskStatus, TaskCall};
+use stoa_mesos_types::status;
 
 use super::{SchedulerSession, SessionEffect, SessionTask, events};
 

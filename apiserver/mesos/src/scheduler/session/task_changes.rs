@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::{Letter, Task};
-use manifests::lifecycle::TaskState;
-use mesos::status;
+use stoa_manifests::kinds::{Letter, Task};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_mesos_types::status;
 
 use super::{
     GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
@@ -43,7 +43,7 @@ impl SchedulerSession {
         let info = task.spec.mesos.as_ref().unwrap_or(&no_info);
         let task_status = task.status.as_ref().unwrap_or(&no_status);
         let id = match &info.task {
-            Some(info) => mesos::launch::task_id(info).to_owned(),
+            Some(info) => stoa_mesos_types::launch::task_id(info).to_owned(),
             None if info.executor.is_some() => String::new(),
             // A task created outside the Mesos API still belongs to the framework.
             None => name.clone(),

@@ -1,7 +1,7 @@
 //! Tests of the events that a framework receives.
 
-use manifests::kinds::Task;
-use mesos::status;
+use stoa_manifests::kinds::Task;
+use stoa_mesos_types::status;
 
 use super::*;
 
@@ -233,7 +233,7 @@ fn reconciliation_reports_each_requested_task() {
     let unknown = status::unknown(
         "U",
         Some("a1"),
-        Some(&manifests::kinds::AgentStatus::default()),
+        Some(&stoa_manifests::kinds::AgentStatus::default()),
         0.0,
     );
     let others = BTreeMap::from([("U".to_owned(), unknown)]);

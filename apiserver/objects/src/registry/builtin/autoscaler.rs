@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::{v1, v2};
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::{Map, Value, json};
 
 use super::workloads::integer;

@@ -129,7 +129,7 @@ fn attachment() -> ResourceDescriptor {
         selectable: vec![
             "spec.attacher".into(),
             "spec.nodeName".into(),
-            manifests::csi::ACTING_AGENT_FIELD.into(),
+            stoa_manifests::csi::ACTING_AGENT_FIELD.into(),
         ],
         unconditional_update: false,
         ..cluster_scoped::<VolumeAttachment>([

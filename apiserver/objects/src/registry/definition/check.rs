@@ -1,8 +1,8 @@
 //! Validates a CRD, with the same messages as Kubernetes
 //! (`apiextensions/validation/validation.go`).
 
-use cel::flag;
-use manifests::names;
+use stoa_cel::flag;
+use stoa_manifests::names;
 use serde_json::{Value, json};
 
 use super::fields::{CrdNames, CrdSpec, CrdVersionSpec};

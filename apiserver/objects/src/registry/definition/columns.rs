@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::schema::FieldErrorReason;
+use stoa_manifests::schema::FieldErrorReason;
 use serde_json::Value;
 
 use super::{path, string_at};
@@ -78,7 +78,7 @@ fn check_column(column: &Value, field_path: &str, causes: &mut Vec<StatusCause>)
         causes.push(StatusCause::required(field_path, ""));
     } else if !check_simple_path(&path, &field_path, causes) {
         // `check_simple_path` has already reported the error.
-    } else if let Err(problem) = manifests::jsonpath::JsonPathExpr::parse(&path) {
+    } else if let Err(problem) = stoa_manifests::jsonpath::JsonPathExpr::parse(&path) {
         causes.push(StatusCause::invalid(field_path, &path.into(), &problem));
     }
 }

@@ -1,6 +1,6 @@
 //! Validates a CRD's version conversion settings (`validateCustomResourceConversion`).
 
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::json;
 
 use super::fields::{CrdConversion, CrdWebhook};

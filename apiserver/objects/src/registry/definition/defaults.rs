@@ -1,7 +1,7 @@
 //! Validates the defaults in a CRD's schema: each must be valid and must survive pruning
 //! (`schema/defaulting/validation.go`).
 
-use manifests::schema;
+use stoa_manifests::schema;
 use serde_json::Value;
 
 use crate::rules::ValidationRules;

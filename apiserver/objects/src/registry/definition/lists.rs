@@ -1,6 +1,6 @@
 //! Validates the list and map types in a CRD's schema.
 
-use cel::flag;
+use stoa_cel::flag;
 use serde_json::Value;
 
 use crate::status::StatusCause;

@@ -1,7 +1,7 @@
 //! Validates a CRD's schema beyond the structural rules (`apiextensions/validation/validation.go`,
 //! `ValidateCustomResourceDefinitionOpenAPISchema`).
 
-use cel::flag;
+use stoa_cel::flag;
 use serde_json::Value;
 
 use crate::status::StatusCause;

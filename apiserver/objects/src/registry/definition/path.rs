@@ -1,6 +1,6 @@
 //! Resolves paths of selectable fields and of rules within a schema (`ValidFieldPath`).
 
-use cel::map_value_schema;
+use stoa_cel::map_value_schema;
 use serde_json::Value;
 
 /// Returns the schema at a path. `brackets` allows the `['name']` notation.

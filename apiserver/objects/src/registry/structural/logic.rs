@@ -1,7 +1,7 @@
 //! Checks `allOf`, `anyOf`, `oneOf` and `not` in a structural schema: they may only restrict fields
 //! that are declared outside of them.
 
-use cel::validate_schema_pattern;
+use stoa_cel::validate_schema_pattern;
 use serde_json::{Value, json};
 
 use crate::status::StatusCause;

@@ -1,6 +1,6 @@
 //! Tests of the three-way merge. `e2e/tests/compat/kubectl/apply.rs` compares it with kubectl's.
 
-use manifests::decode::parse_value;
+use stoa_manifests::decode::parse_value;
 use serde_json::json;
 
 use super::*;

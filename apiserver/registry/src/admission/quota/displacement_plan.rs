@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use manifests::kinds::Task;
-use store::StoreView;
+use stoa_manifests::kinds::Task;
+use stoa_store::StoreView;
 
 use super::work_index::WorkIndex;
 use super::{QuotaUsageCache, has_quota};

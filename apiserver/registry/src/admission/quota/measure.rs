@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
-use manifests::kinds::upload::Upload;
-use manifests::kinds::{Task, TaskSpec, VolumeObject};
-use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
-use manifests::{codec, lifecycle, sizes, storage, stored_bytes, task_quota};
-use objects::{metadata, partial};
+use stoa_manifests::kinds::upload::Upload;
+use stoa_manifests::kinds::{Task, TaskSpec, VolumeObject};
+use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
+use stoa_manifests::{codec, lifecycle, sizes, storage, stored_bytes, task_quota};
+use stoa_objects::{metadata, partial};
 use serde_json::Value;
 
 use super::CLAIMS;

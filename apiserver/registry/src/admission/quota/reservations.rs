@@ -2,10 +2,10 @@
 //!
 //! They are not added to `status.used`, because the tasks that run in them are.
 
-use manifests::kinds::{GROUP, Reservation, ReservationSpec};
-use manifests::resources::{CPUS, MEM, Milli};
-use objects::registry::builtin::admission::QUOTAS;
-use objects::{keys, metadata, object, partial};
+use stoa_manifests::kinds::{GROUP, Reservation, ReservationSpec};
+use stoa_manifests::resources::{CPUS, MEM, Milli};
+use stoa_objects::registry::builtin::admission::QUOTAS;
+use stoa_objects::{keys, metadata, object, partial};
 use serde_json::Value;
 
 use super::scopes::QuotaScopes;

@@ -2,7 +2,7 @@
 //! as a Pod without a deadline and without a priority class.
 
 use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
-use manifests::selector::LabelOperator;
+use stoa_manifests::selector::LabelOperator;
 
 use super::{QuotaSpecFields, TaskQuotaUsage};
 

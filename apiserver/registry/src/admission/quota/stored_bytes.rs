@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use manifests::resources::Milli;
-use manifests::stored_bytes::{FULL_ANNOTATION, NamespaceBytes, QUOTA_ENTRY, StoredBytesList};
-use objects::registry::builtin::admission::QUOTAS;
-use objects::{keys, metadata, object};
+use stoa_manifests::resources::Milli;
+use stoa_manifests::stored_bytes::{FULL_ANNOTATION, NamespaceBytes, QUOTA_ENTRY, StoredBytesList};
+use stoa_objects::registry::builtin::admission::QUOTAS;
+use stoa_objects::{keys, metadata, object};
 use serde::Deserialize;
 use serde_json::Value;
-use store::StoreView;
+use stoa_store::StoreView;
 
 use super::displacement::{NewWork, NewWorkClass};
 use super::displacement_plan::DisplacementPlan;

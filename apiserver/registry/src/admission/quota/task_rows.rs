@@ -1,11 +1,11 @@
 //! The rows that an ended Task leaves when it gives way.
 
 use kube::ResourceExt;
-use manifests::data_version::DataVersion;
-use manifests::kinds::run_table::{RunResult, RunRow, RunSource, RunTable};
-use manifests::kinds::{RunSummary, Task};
-use manifests::workload::{COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY};
-use store::StoreView;
+use stoa_manifests::data_version::DataVersion;
+use stoa_manifests::kinds::run_table::{RunResult, RunRow, RunSource, RunTable};
+use stoa_manifests::kinds::{RunSummary, Task};
+use stoa_manifests::workload::{COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY};
+use stoa_store::StoreView;
 
 use crate::data_version::stored_version;
 

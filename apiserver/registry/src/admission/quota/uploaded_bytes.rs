@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use k8s_openapi::api::core::v1::ResourceQuota;
-use manifests::kinds::upload::{Upload, UploadSpec};
-use manifests::resources::Milli;
-use objects::keys;
-use objects::registry::builtin::admission::QUOTAS;
+use stoa_manifests::kinds::upload::{Upload, UploadSpec};
+use stoa_manifests::resources::Milli;
+use stoa_objects::keys;
+use stoa_objects::registry::builtin::admission::QUOTAS;
 
 use crate::staged_txn::StagedTxn;
 

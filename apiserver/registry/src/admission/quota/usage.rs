@@ -1,13 +1,13 @@
 //! Counts what the stored objects use of a quota.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::kinds::upload::{Upload, UploadSpec};
-use manifests::kinds::{GROUP, Task};
-use manifests::resources::Milli;
-use objects::registry::builtin::admission::QUOTAS;
-use objects::{keys, metadata, object, partial};
+use stoa_manifests::kinds::upload::{Upload, UploadSpec};
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_manifests::resources::Milli;
+use stoa_objects::registry::builtin::admission::QUOTAS;
+use stoa_objects::{keys, metadata, object, partial};
 use serde_json::{Map, Value, json};
-use store::{KvItem, StoreView};
+use stoa_store::{KvItem, StoreView};
 
 use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage};
 use super::scopes::QuotaScopes;

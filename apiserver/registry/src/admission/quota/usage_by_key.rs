@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use store::{KvItem, Revision, StoreView};
+use stoa_store::{KvItem, Revision, StoreView};
 
 #[derive(Debug)]
 pub(super) struct UsageByKey<T> {

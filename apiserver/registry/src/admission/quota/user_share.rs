@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use manifests::resources::Milli;
-use manifests::task_quota::{COUNT_ENTRY, user_share};
-use objects::{metadata, partial};
+use stoa_manifests::resources::Milli;
+use stoa_manifests::task_quota::{COUNT_ENTRY, user_share};
+use stoa_objects::{metadata, partial};
 use serde_json::Value;
 
 use super::displacement::{NewWork, NewWorkClass};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use jiff::Timestamp;
-use manifests::dependency::RequiredEnd;
-use manifests::kinds::GROUP;
-use objects::keys;
-use store::{Revision, StoreView};
+use stoa_manifests::dependency::RequiredEnd;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::keys;
+use stoa_store::{Revision, StoreView};
 
 use super::QuotaMeasure;
 use super::measure::{ONE, units};

@@ -1,10 +1,10 @@
 //! Defaults and checks of the rules and selectors that webhooks and policies share.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::validate::causes::FieldCauses;
-use manifests::validate::placement;
-use manifests::{codec, names};
-use objects::status::StatusCause;
+use stoa_manifests::validate::causes::FieldCauses;
+use stoa_manifests::validate::placement;
+use stoa_manifests::{codec, names};
+use stoa_objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use super::{duplicate, items, not_supported, set_default, str_field};

@@ -1,6 +1,6 @@
 //! What a MutatingAdmissionPolicy has beyond the fields that it shares with a validating one.
 
-use objects::status::StatusCause;
+use stoa_objects::status::StatusCause;
 use serde_json::Value;
 
 use super::policies::check_expression;

@@ -1,9 +1,9 @@
 //! Admission policies and their bindings. `mutations.rs` has the fields that only mutating ones have.
 
-use manifests::names;
-use manifests::schema::FieldErrorReason;
-use objects::partial;
-use objects::status::StatusCause;
+use stoa_manifests::names;
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_objects::partial;
+use stoa_objects::status::StatusCause;
 use serde_json::{Value, json};
 
 use super::{check_one_of, duplicate, items, matching, not_supported, set_default, str_field};
@@ -300,7 +300,7 @@ fn check_annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<S
             &text,
         ));
     }
-    let policy = objects::metadata::text(object, "name");
+    let policy = stoa_objects::metadata::text(object, "name");
     let mut keys = Vec::new();
     for (n, annotation) in all.iter().enumerate() {
         let path = format!("spec.auditAnnotations[{n}]");

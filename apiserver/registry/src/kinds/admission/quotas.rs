@@ -1,8 +1,8 @@
 //! ResourceQuota.
 
 use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
-use objects::partial;
-use objects::status::StatusCause;
+use stoa_objects::partial;
+use stoa_objects::status::StatusCause;
 use serde_json::Value;
 
 use super::amounts_as_text;

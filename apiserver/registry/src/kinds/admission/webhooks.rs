@@ -1,8 +1,8 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
-use manifests::names;
-use objects::status::StatusCause;
-use objects::webhook::{check_client_config, default_port};
+use stoa_manifests::names;
+use stoa_objects::status::StatusCause;
+use stoa_objects::webhook::{check_client_config, default_port};
 use serde_json::{Value, json};
 
 use super::{

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequestStatus as Status;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use objects::status::StatusCause;
+use stoa_objects::status::StatusCause;
 
 use crate::kinds::FieldCauses;
 pub(super) use k8s_openapi::api::certificates::v1::CertificateSigningRequestCondition as Condition;
@@ -108,7 +108,7 @@ pub(super) fn validate(causes: &mut FieldCauses, status: &Status) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use objects::partial;
+    use stoa_objects::partial;
     use serde_json::{Value, json};
 
     const THEN: &str = "2026-01-01T00:00:00Z";

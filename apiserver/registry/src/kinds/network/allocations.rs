@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::Value;
 
 use super::joined;

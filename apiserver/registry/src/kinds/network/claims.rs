@@ -15,8 +15,8 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{IPAddress, IPAddressSpec, ParentReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use manifests::codec;
-use objects::keys;
+use stoa_manifests::codec;
+use stoa_objects::keys;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, ObjectReference};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::Value;
 
 use super::{IPV4_ONLY, PORTS, abbreviated, ipv4_address, port_label, protocols};

@@ -6,8 +6,8 @@ use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressClassParametersReference,
     IngressLoadBalancerIngress,
 };
-use manifests::names;
-use manifests::validate::container::port_name;
+use stoa_manifests::names;
+use stoa_manifests::validate::container::port_name;
 use serde_json::Value;
 
 use super::{PORTS, abbreviated, host_name, ip_address, joined};
@@ -207,8 +207,8 @@ impl KindStrategy for IngressClass {
         const PATH: &str = "spec.parameters";
         causes.required_name("spec.controller", controller(self), controller_name);
         let Some(own) = parameters(self) else { return };
-        let is_built_in = controller(self) == manifests::wire::BUILTIN_INGRESS_CONTROLLER;
-        let is_own_kind = own.api_group.as_deref() == Some(manifests::kinds::GROUP)
+        let is_built_in = controller(self) == stoa_manifests::wire::BUILTIN_INGRESS_CONTROLLER;
+        let is_own_kind = own.api_group.as_deref() == Some(stoa_manifests::kinds::GROUP)
             && own.kind == "IngressParameters"
             && own.namespace.is_none();
         causes.unsupported(

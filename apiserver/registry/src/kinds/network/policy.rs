@@ -6,9 +6,9 @@ use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::selector::format_selector;
-use manifests::validate::container::port_name;
-use manifests::validate::placement::selector;
+use stoa_manifests::selector::format_selector;
+use stoa_manifests::validate::container::port_name;
+use stoa_manifests::validate::placement::selector;
 use serde_json::Value;
 
 use super::{PORTS, PROTOCOLS, cidr, parse_cidr};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::names;
-use manifests::validate::container::port_name;
+use stoa_manifests::names;
+use stoa_manifests::validate::container::port_name;
 
 use super::service::{HEADLESS, ServiceSpecExt};
 use super::{

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::condition::Condition;
-use manifests::kinds::AgentStatus;
-use manifests::names;
-use manifests::resources::{Milli, ResourceList, canonical};
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::AgentStatus;
+use stoa_manifests::names;
+use stoa_manifests::resources::{Milli, ResourceList, canonical};
 
 use crate::kinds::FieldCauses;
 
@@ -14,7 +14,7 @@ const COMPUTED_CONDITION: &str = "NonPodTasks";
 
 /// Whether Stoa sets this condition.
 fn is_own(condition: &str) -> bool {
-    health::conditions::is_declared("Agent", condition)
+    stoa_health::conditions::is_declared("Agent", condition)
 }
 
 fn is_extended(name: &str) -> bool {

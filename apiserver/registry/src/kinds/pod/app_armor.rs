@@ -1,7 +1,7 @@
 //! The annotations with which manifests chose AppArmor profiles before Kubernetes 1.30.
 
 use k8s_openapi::api::core::v1::{AppArmorProfile, Pod};
-use manifests::validate::causes::FieldCauses;
+use stoa_manifests::validate::causes::FieldCauses;
 
 /// It is followed by the name of a container.
 pub(crate) const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";

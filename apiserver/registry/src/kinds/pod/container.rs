@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
-use manifests::validate::SpecKind;
-use manifests::validate::causes::{FieldCauses, indexed};
-use manifests::validate::container::{self, ContainerList, EnclosingSpec};
+use stoa_manifests::validate::SpecKind;
+use stoa_manifests::validate::causes::{FieldCauses, indexed};
+use stoa_manifests::validate::container::{self, ContainerList, EnclosingSpec};
 
 use super::{as_container, containers, resources, runs_processes};
 

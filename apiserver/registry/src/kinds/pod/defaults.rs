@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{
     ResourceFieldSelector, ResourceRequirements, Volume,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::TaskSpec;
-use manifests::sizes;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_manifests::sizes;
 
 use super::{DEFAULT_SCHEDULER, as_container, containers_mut, convert, default_to, resources};
 use crate::kinds::quantity;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
-use manifests::codec::{self, JsonFields};
-use manifests::kinds::{GROUP, Task, TaskSpec};
-use manifests::lifecycle::TaskState;
-use objects::object::ObjectText;
-use objects::{keys, metadata, object};
+use stoa_manifests::codec::{self, JsonFields};
+use stoa_manifests::kinds::{GROUP, Task, TaskSpec};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_objects::object::ObjectText;
+use stoa_objects::{keys, metadata, object};
 use serde_json::Value;
 
 use super::task;

@@ -1,8 +1,8 @@
 //! The requests and limits of a Pod: their validation and its quality of service class.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
-use manifests::names;
-use manifests::resources::{Milli, QuantityError};
+use stoa_manifests::names;
+use stoa_manifests::resources::{Milli, QuantityError};
 
 use super::containers;
 use crate::kinds::causes::FieldCauses;

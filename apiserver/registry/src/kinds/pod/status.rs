@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::{
     HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
-use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState, is_success};
-use manifests::ports;
+use stoa_manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
+use stoa_manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState, is_success};
+use stoa_manifests::ports;
 
 use super::{containers, is_sidecar, resources};
 use crate::kinds::{node, quantity};
@@ -414,16 +414,16 @@ impl ConditionWriter {
         ) {
             let message = "the Pod has ended because its node went down";
             self.announce(status, "DisruptionTarget", "TerminationByKubelet", message);
-        } else if run.reason.as_deref() == Some(manifests::lifecycle::REQUEUED) {
+        } else if run.reason.as_deref() == Some(stoa_manifests::lifecycle::REQUEUED) {
             let message = "the Pod's script has requeued itself";
             self.announce(
                 status,
                 "DisruptionTarget",
-                manifests::lifecycle::REQUEUED,
+                stoa_manifests::lifecycle::REQUEUED,
                 message,
             );
         } else if run.state == TaskState::Dropped {
-            let reason = manifests::lifecycle::POD_DROPPED;
+            let reason = stoa_manifests::lifecycle::POD_DROPPED;
             let message = "the Pod could not start on its node";
             self.announce(status, "DisruptionTarget", reason, message);
         } else if run.state == TaskState::GoneByOperator && !is_true(status, "DisruptionTarget") {

@@ -4,14 +4,14 @@ mod annotations;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use manifests::duration::Span;
-use manifests::kinds::{
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{
     ClaimReference, Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy,
     Network, PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Volume,
 };
-use manifests::sizes;
-use manifests::validate::container::is_confining_label;
-use manifests::workload::pod_has_peers;
+use stoa_manifests::sizes;
+use stoa_manifests::validate::container::is_confining_label;
+use stoa_manifests::workload::pod_has_peers;
 
 pub(crate) use self::annotations::PodAnnotations;
 use super::volumes::ephemeral_claim_name;

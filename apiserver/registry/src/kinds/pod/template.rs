@@ -3,8 +3,8 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::names;
-use objects::metadata::ANNOTATION_BYTES_MAX;
+use stoa_manifests::names;
+use stoa_objects::metadata::ANNOTATION_BYTES_MAX;
 
 use super::{defaults, validate};
 use crate::kinds::{FieldCauses, KindStrategy};

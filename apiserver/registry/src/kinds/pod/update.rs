@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorRequirement, Pod, PodSpec, PodStatus, ResourceRequirements, Toleration,
 };
-use manifests::names;
-use manifests::validate::causes::{NameRule, indexed};
+use stoa_manifests::names;
+use stoa_manifests::validate::causes::{NameRule, indexed};
 
 use super::task::PodAnnotations;
 use super::{containers, containers_mut, default_tolerations, resources};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, PodSpec};
-use manifests::names;
-use manifests::validate::security::{IDS, app_armor, seccomp};
-use manifests::validate::{SpecKind, placement};
+use stoa_manifests::names;
+use stoa_manifests::validate::security::{IDS, app_armor, seccomp};
+use stoa_manifests::validate::{SpecKind, placement};
 
 use super::task::PodAnnotations;
 use super::{PREEMPTION_POLICIES, container, containers, resources, runs_processes, volumes};
@@ -144,7 +144,7 @@ pub(super) fn pod(causes: &mut FieldCauses, pod: &Pod, spec: &PodSpec) {
         volumes::ephemeral_claim_names(causes, name, spec.volumes.as_ref());
     }
     for (path, volume) in indexed("spec.volumes", spec.volumes.as_ref()) {
-        manifests::validate::volumes::image_reference(causes, &path, volume.image.as_ref());
+        stoa_manifests::validate::volumes::image_reference(causes, &path, volume.image.as_ref());
     }
     let annotations = PodAnnotations::parse(&pod.metadata, causes);
     let ports = containers(spec).flat_map(|container| container.ports.iter().flatten());

@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
-use objects::{keys, metadata};
+use stoa_objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::SecretFields;

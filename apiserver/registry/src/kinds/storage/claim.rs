@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use manifests::names;
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, STORAGE};
-use manifests::validate::placement;
+use stoa_manifests::names;
+use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, STORAGE};
+use stoa_manifests::validate::placement;
 use serde_json::{Value, json};
 
 use super::{

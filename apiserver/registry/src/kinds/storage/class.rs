@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
-use manifests::csi::RESERVED_PREFIX;
-use manifests::names;
-use manifests::storage::LOCAL_DRIVER;
+use stoa_manifests::csi::RESERVED_PREFIX;
+use stoa_manifests::names;
+use stoa_manifests::storage::LOCAL_DRIVER;
 use serde_json::Value;
 
 use super::{PARAMETER_BYTES_MAX, text_cell, validate_reclaim_policy};

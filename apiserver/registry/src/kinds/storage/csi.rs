@@ -6,8 +6,8 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, CSIDriverSpec, CSINode, CSINodeDriver, CSIStorageCapacity, VolumeAttachment,
     VolumeAttachmentStatus,
 };
-use manifests::names;
-use manifests::validate::placement;
+use stoa_manifests::names;
+use stoa_manifests::validate::placement;
 use serde_json::Value;
 
 use super::{PARAMETER_BYTES_MAX, UNSET, text_cell, validate_driver_name, validate_size};

@@ -3,9 +3,9 @@
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeSpec,
 };
-use manifests::names;
-use manifests::storage::{LOCAL_DRIVER, READ_WRITE_ONCE_POD, STORAGE};
-use manifests::validate::{SpecKind, placement, volumes};
+use stoa_manifests::names;
+use stoa_manifests::storage::{LOCAL_DRIVER, READ_WRITE_ONCE_POD, STORAGE};
+use stoa_manifests::validate::{SpecKind, placement, volumes};
 use serde_json::{Value, json};
 
 use super::{
@@ -192,7 +192,7 @@ fn validate_driver_features(causes: &mut FieldCauses, spec: &PersistentVolumeSpe
     let has_device = driver.is_some_and(|name| name != LOCAL_DRIVER) || spec.local.is_some();
     causes.unsupported(
         "spec.volumeMode",
-        manifests::storage::is_block_volume(spec) && !has_device,
+        stoa_manifests::storage::is_block_volume(spec) && !has_device,
         "Block needs a CSI plugin or the source local",
     );
     let mut modes = spec.access_modes.iter().flatten();

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::{RunSummary, Task};
+use stoa_manifests::kinds::{RunSummary, Task};
 use serde_json::Value;
 
 use crate::field::field;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use manifests::kinds::TaskSpec;
-use manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
-use manifests::ports;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
+use stoa_manifests::ports;
 use serde_json::Value;
 
 use super::process::{self, TaskProcessSpec};

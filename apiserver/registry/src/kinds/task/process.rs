@@ -2,8 +2,8 @@
 //! task's.
 
 use k8s_openapi::api::core::v1::{Capabilities, Container};
-use manifests::kinds::{Security, TaskSpec};
-use manifests::validate::uris::{self, UriSource};
+use stoa_manifests::kinds::{Security, TaskSpec};
+use stoa_manifests::validate::uris::{self, UriSource};
 
 /// The prefixes of image references on the agent's disk.
 const LOCAL_IMAGES: [&str; 3] = ["oci:", "oci-archive:", "docker-archive:"];

@@ -1,9 +1,9 @@
 //! Keeps a task's `Reconciling` and `Stalled` conditions in step with its state. The server sets
 //! them as part of each write, because agents, executors and several controllers change the state.
 
-use manifests::condition::Condition;
-use manifests::kinds::Task;
-use manifests::lifecycle::{self, RECONCILING, RESTARTING, STALLED, TaskState, progress_condition};
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::{self, RECONCILING, RESTARTING, STALLED, TaskState, progress_condition};
 use serde_json::{Value, json};
 
 use crate::field::field;
@@ -69,7 +69,7 @@ fn replace(object: &mut Value, wanted: Option<Condition>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use manifests::kinds::TaskStatus;
+    use stoa_manifests::kinds::TaskStatus;
 
     fn task(policy: &str, state: &str) -> Value {
         let stale =

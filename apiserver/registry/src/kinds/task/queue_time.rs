@@ -3,8 +3,8 @@
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::{GROUP, Task};
-use objects::{keys, metadata};
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 

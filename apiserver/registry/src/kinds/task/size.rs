@@ -1,9 +1,9 @@
 //! The resources of a multi-container task: the sum of its containers' requests, unless the task
 //! sets its own.
 
-use manifests::kinds::{Task, TaskSpec};
-use manifests::resources::ResourceList;
-use manifests::{codec, sizes};
+use stoa_manifests::kinds::{Task, TaskSpec};
+use stoa_manifests::resources::ResourceList;
+use stoa_manifests::{codec, sizes};
 use serde_json::{Map, Value, json};
 
 use crate::field::{Field, field};

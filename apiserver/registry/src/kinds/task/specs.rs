@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::{GroupMember, Task, TaskGroup, TaskSpec};
-use objects::registry::ResourceDescriptor;
+use stoa_manifests::kinds::{GroupMember, Task, TaskGroup, TaskSpec};
+use stoa_objects::registry::ResourceDescriptor;
 use serde_json::Value;
 
 use crate::field::{Field, field};

@@ -5,8 +5,8 @@ use k8s_openapi::api::autoscaling::v2::{
     MetricTarget, ResourceMetricSource,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::names;
-use manifests::resources::Milli;
+use stoa_manifests::names;
+use stoa_manifests::resources::Milli;
 use serde_json::Value;
 
 use super::{STATUS, count_cell};

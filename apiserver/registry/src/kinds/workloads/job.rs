@@ -6,11 +6,11 @@ mod rerun;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::dependency;
-use manifests::kinds::PodGang;
-use manifests::names;
-use manifests::selector::matches_labels;
-use manifests::workload::{
+use stoa_manifests::dependency;
+use stoa_manifests::kinds::PodGang;
+use stoa_manifests::names;
+use stoa_manifests::selector::matches_labels;
+use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, INDEXES_ANNOTATION, JobCancellation,
     is_array, required_completions,
 };
@@ -27,7 +27,7 @@ use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
 
-use manifests::workload::{PEERS_ANNOTATION, pod_has_peers};
+use stoa_manifests::workload::{PEERS_ANNOTATION, pod_has_peers};
 
 const GANG: &str = PodGang::JOB_ANNOTATION;
 

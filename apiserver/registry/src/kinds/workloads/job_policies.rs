@@ -3,8 +3,8 @@
 use k8s_openapi::api::batch::v1::{
     JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicyRule,
 };
-use manifests::names;
-use manifests::workload::ARRAY_MANAGER;
+use stoa_manifests::names;
+use stoa_manifests::workload::ARRAY_MANAGER;
 
 use crate::kinds::causes::{FieldCauses, indexed};
 use crate::kinds::pod::containers;

@@ -3,7 +3,7 @@
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, Volume};
-use manifests::names;
+use stoa_manifests::names;
 use serde_json::Value;
 
 use super::{

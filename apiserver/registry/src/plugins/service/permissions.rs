@@ -2,8 +2,8 @@
 //! resource of `stoa.dev`.
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use objects::status::{StatusCause, StatusError};
-use objects::{keys, metadata};
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use crate::kinds::network::endpoints::ListedAddress;

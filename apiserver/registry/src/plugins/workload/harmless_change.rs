@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
 
 use crate::kinds::pod::app_armor;

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause, ReviewedTask};
-use manifests::codec;
-use manifests::kinds::{
+use stoa_manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause, ReviewedTask};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{
     Acceptance, Launched, Offer, OfferPhase, OfferSpec, OfferStatus, RunTerms, Task, TaskSpec,
     TaskStatus,
 };
-use manifests::resources::Resources;
-use manifests::schema::FieldErrorReason;
-use objects::metadata;
-use objects::status::{StatusCause, StatusError};
+use stoa_manifests::resources::Resources;
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_objects::metadata;
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 use super::fit;
@@ -398,7 +398,7 @@ fn check_tasks(accepted: &AcceptedOffers<'_>, tasks: &[TaskToBind], causes: &mut
 
 #[cfg(test)]
 mod tests {
-    use manifests::lifecycle;
+    use stoa_manifests::lifecycle;
 
     use super::super::placement::AGENT_FINALIZER;
     use super::*;

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use manifests::kinds::{RunTerms, Task, TaskSpec};
-use manifests::ports::{self, TaskAllocation};
-use manifests::resources::Ranges;
-use manifests::schema::FieldErrorReason;
-use objects::body::deserialize;
-use objects::object::{FieldNames, ObjectText};
-use objects::status::{StatusCause, StatusError};
+use stoa_manifests::kinds::{RunTerms, Task, TaskSpec};
+use stoa_manifests::ports::{self, TaskAllocation};
+use stoa_manifests::resources::Ranges;
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_objects::body::deserialize;
+use stoa_objects::object::{FieldNames, ObjectText};
+use stoa_objects::status::{StatusCause, StatusError};
 use serde::Deserialize;
 use serde_json::Value;
 

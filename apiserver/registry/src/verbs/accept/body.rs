@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
-use manifests::kinds::{Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Refusal, VERSION};
-use manifests::schema;
-use objects::body::deserialize;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_manifests::kinds::{Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Refusal, VERSION};
+use stoa_manifests::schema;
+use stoa_objects::body::deserialize;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

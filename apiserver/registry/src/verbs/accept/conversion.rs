@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::{
+use stoa_manifests::kinds::{
     Acceptance, AcceptedTask, Conversion, Framework, GROUP, OfferSpec, Reservation, VolumeObject,
 };
-use manifests::resources::{DISK, Milli, Resources};
-use objects::status::StatusCause;
-use objects::{keys, object};
+use stoa_manifests::resources::{DISK, Milli, Resources};
+use stoa_objects::status::StatusCause;
+use stoa_objects::{keys, object};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -162,7 +162,7 @@ impl<'a> OfferedObjects<'a> {
             .get(&key)
             .map(|item| object::decode(&item));
         let after = self.staged.read(&key);
-        let parse = |value: &Value| manifests::codec::from_value(value).ok();
+        let parse = |value: &Value| stoa_manifests::codec::from_value(value).ok();
         Some((
             before.as_ref().and_then(parse),
             after.as_deref().and_then(parse),

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::accept::{AcceptRefusal, check_reservation};
-use manifests::kinds::{Acceptance, OfferSpec, Task, TaskSpec, TaskStatus};
-use manifests::lifecycle::TaskState;
-use manifests::ports::{self, TaskAllocation};
-use manifests::resources::{Ranges, ResourceList, ResourceShortfall, Resources};
-use manifests::schema::FieldErrorReason;
-use objects::status::StatusCause;
+use stoa_manifests::accept::{AcceptRefusal, check_reservation};
+use stoa_manifests::kinds::{Acceptance, OfferSpec, Task, TaskSpec, TaskStatus};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::ports::{self, TaskAllocation};
+use stoa_manifests::resources::{Ranges, ResourceList, ResourceShortfall, Resources};
+use stoa_manifests::schema::FieldErrorReason;
+use stoa_objects::status::StatusCause;
 
 use super::bind::{AcceptedOffers, StoredOffer, TaskToBind, invalid_cause};
 
@@ -213,7 +213,7 @@ pub(super) fn is_executor(task: &Task, offer: &OfferSpec, framework: &str) -> bo
 mod tests {
     use std::sync::Arc;
 
-    use manifests::kinds::Acceptance;
+    use stoa_manifests::kinds::Acceptance;
     use serde_json::{Value, json};
 
     use super::super::bind::{BindError, bind};
@@ -404,7 +404,7 @@ mod tests {
                 agent: "a1".to_owned(),
                 ..OfferSpec::default()
             };
-            is_executor(&manifests::codec::from_value(&task).unwrap(), &offer, "f")
+            is_executor(&stoa_manifests::codec::from_value(&task).unwrap(), &offer, "f")
         };
         for (field, value, expected) in [
             ("/status/state", "Staging", true),

@@ -1,10 +1,10 @@
 //! Checks that a request launches all of a gang. The check runs after the last operation of a
 //! transaction, so that a gang may start with the offers of several agents.
 
-use manifests::accept::{AcceptRefusal, GangId, GangMember};
-use manifests::kinds::{GROUP, Task, TaskGroup, TaskSpec};
-use objects::keys;
-use objects::status::StatusError;
+use stoa_manifests::accept::{AcceptRefusal, GangId, GangMember};
+use stoa_manifests::kinds::{GROUP, Task, TaskGroup, TaskSpec};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 
 use super::bind::invalid_cause;
 use crate::staged_txn::StagedTxn;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
-use manifests::condition::Condition;
-use manifests::kinds::{Process, RunSummary, RunTerms, Task, TaskSpec, TaskStatus};
-use manifests::lifecycle::{self, TaskState};
-use manifests::ports::TaskAllocation;
-use manifests::resources::ResourceList;
-use objects::metadata;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::kinds::{Process, RunSummary, RunTerms, Task, TaskSpec, TaskStatus};
+use stoa_manifests::lifecycle::{self, TaskState};
+use stoa_manifests::ports::TaskAllocation;
+use stoa_manifests::resources::ResourceList;
+use stoa_objects::metadata;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -53,10 +53,10 @@ pub(crate) fn status_before(task: &Value, spec: &TaskSpec) -> serde_json::Result
         earlier_runs: Vec<RunSummary>,
     }
     let status: Option<StatusBefore> =
-        manifests::codec::from_value(field!(Task, status).json(task))?;
+        stoa_manifests::codec::from_value(field!(Task, status).json(task))?;
     let status = status.unwrap_or_default();
     let conditions: Option<Vec<Condition>> = match spec.after {
-        Some(_) => manifests::codec::from_value(field!(Task, status?.conditions).json(task))?,
+        Some(_) => stoa_manifests::codec::from_value(field!(Task, status?.conditions).json(task))?,
         None => None,
     };
     Ok(TaskStatus {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use manifests::accept::{OfferLaunch, ReviewedTask};
-use manifests::kinds::{GROUP, VolumeObject};
-use manifests::resources::Resources;
-use objects::keys;
+use stoa_manifests::accept::{OfferLaunch, ReviewedTask};
+use stoa_manifests::kinds::{GROUP, VolumeObject};
+use stoa_manifests::resources::Resources;
+use stoa_objects::keys;
 
 use super::bind::AcceptedOffers;
 use crate::launches::PlannedAccept;

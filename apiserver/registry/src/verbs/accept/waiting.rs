@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::accept::RefusalCause;
-use manifests::kinds::{Acceptance, AgentChoice, Launched, Offer, OfferSpec, Task, TaskSpec};
-use manifests::lifecycle;
-use manifests::ports::TaskAllocation;
-use manifests::resources::ResourceList;
-use objects::metadata;
-use objects::status::StatusError;
+use stoa_manifests::accept::RefusalCause;
+use stoa_manifests::kinds::{Acceptance, AgentChoice, Launched, Offer, OfferSpec, Task, TaskSpec};
+use stoa_manifests::lifecycle;
+use stoa_manifests::ports::TaskAllocation;
+use stoa_manifests::resources::ResourceList;
+use stoa_objects::metadata;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
 
 use super::bind::BindResult;

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use manifests::kinds::{GROUP, Task};
-use manifests::workload::{ARRAY_MANAGER, RERUN_ANNOTATION};
-use objects::status::{StatusCause, StatusError};
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_manifests::workload::{ARRAY_MANAGER, RERUN_ANNOTATION};
+use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 use super::step::AdmittedWrites::Create;

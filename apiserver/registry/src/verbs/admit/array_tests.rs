@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::TaskSpec;
-use objects::user::User;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::TaskSpec;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};

@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use objects::body::BodyMediaType;
-use objects::status::StatusError;
-use objects::user::{AGENTS, User};
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, User};
 use serde_json::{Value, json};
 
 use crate::admission::matching::{AdmissionRequest, name_of};

@@ -1,7 +1,7 @@
 //! Each of Stoa's own features against each guard that Pods and claims must pass. Every entry of
 //! the table is run through the real verbs.
 
-use manifests::kinds::{GROUP, KINDS};
+use stoa_manifests::kinds::{GROUP, KINDS};
 use serde_json::{Value, json};
 
 use self::GuardOutcome::{Bridged, NeedsRule, Rejected, Unaffected};

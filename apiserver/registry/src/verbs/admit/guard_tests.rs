@@ -1,7 +1,7 @@
 //! The details of the guards in `guard_table.rs`, and the restrictions of agents.
 
-use manifests::kinds::Agent;
-use objects::user::{AGENTS, User};
+use stoa_manifests::kinds::Agent;
+use stoa_objects::user::{AGENTS, User};
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};

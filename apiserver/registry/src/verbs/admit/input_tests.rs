@@ -1,7 +1,7 @@
 //! What admission reads: only the resources that a step declares, including a transaction's own.
 
-use manifests::decode;
-use objects::{keys, metadata};
+use stoa_manifests::decode;
+use stoa_objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object, object_write};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use objects::keys;
-use objects::user::User;
+use stoa_objects::keys;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use objects::user::User;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};

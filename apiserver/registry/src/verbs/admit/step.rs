@@ -1,6 +1,6 @@
 //! One row of the admission chain: a plugin, the writes that it gets, and the resources that it reads.
 
-use objects::status::StatusError;
+use stoa_objects::status::StatusError;
 
 use crate::kinds::ResourceId;
 use crate::plugins::AdmissionAttributes;

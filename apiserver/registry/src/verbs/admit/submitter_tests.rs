@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use objects::user::User;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};
@@ -37,7 +37,7 @@ fn process_pod() -> Value {
     )
 }
 
-fn only_spec(lab: &AdmissionFixture) -> manifests::kinds::TaskSpec {
+fn only_spec(lab: &AdmissionFixture) -> stoa_manifests::kinds::TaskSpec {
     let [task] = &lab.list("Task")[..] else {
         panic!("there is not one task")
     };
@@ -78,7 +78,7 @@ fn only_a_command_of_an_account_gets_it_and_the_hosts_network() {
         let spec = only_spec(&lab);
         assert_eq!(spec.host_account(), account, "{submitted}");
         assert_eq!(
-            manifests::ports::uses_host_network(&spec),
+            stoa_manifests::ports::uses_host_network(&spec),
             account.is_some(),
             "{submitted}"
         );

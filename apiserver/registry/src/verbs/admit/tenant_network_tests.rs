@@ -1,6 +1,6 @@
 //! What keeps tenants from each other's connections and hosts.
 
-use manifests::kinds::tenant;
+use stoa_manifests::kinds::tenant;
 use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use manifests::kinds::TaskSpec;
-use objects::body::{BodyMediaType, ParsedBody};
-use objects::keys;
-use objects::managed::field_manager::FieldManager;
-use objects::params::Params;
-use objects::user::{MASTERS, User};
+use stoa_manifests::kinds::TaskSpec;
+use stoa_objects::body::{BodyMediaType, ParsedBody};
+use stoa_objects::keys;
+use stoa_objects::managed::field_manager::FieldManager;
+use stoa_objects::params::Params;
+use stoa_objects::user::{MASTERS, User};
 use serde_json::{Value, json};
-use store::MemoryStore;
+use stoa_store::MemoryStore;
 
 use super::fixture::{AdmissionFixture, object};
 use super::{CHAIN, REINVOKED};
@@ -141,7 +141,7 @@ fn the_error_for_an_immutable_field_names_it() {
 
 #[test]
 fn every_rule_on_the_spec_of_a_stoa_kind_has_a_field_path() {
-    for definition in manifests::kinds::definitions() {
+    for definition in stoa_manifests::kinds::definitions() {
         for version in definition.spec.versions {
             let schema = version.schema.unwrap().open_api_v3_schema.unwrap();
             for rule in schema.x_kubernetes_validations.unwrap_or_default() {

@@ -14,9 +14,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
-use manifests::kinds::VolumeObject;
-use manifests::restore::{self, ClaimRecord};
-use manifests::storage::{self, VOLUME_NAMESPACE};
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::restore::{self, ClaimRecord};
+use stoa_manifests::storage::{self, VOLUME_NAMESPACE};
 
 use super::pods::stateful_pod;
 use super::{InventoryPlan, key_of, own_key};

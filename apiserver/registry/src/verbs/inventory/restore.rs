@@ -2,12 +2,12 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
-use manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState};
-use manifests::kinds::recovery::{
+use stoa_manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState};
+use stoa_manifests::kinds::recovery::{
     RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus, RestoreProgress,
 };
-use manifests::kinds::{Agent, AgentGroup};
-use store::backup::LostPeriod;
+use stoa_manifests::kinds::{Agent, AgentGroup};
+use stoa_store::backup::LostPeriod;
 
 use super::key_of;
 use crate::staged_txn::StagedTxn;
@@ -103,6 +103,6 @@ pub fn readmit_host(staged: &mut StagedTxn, context: &mut WriteContext<'_>, name
         state: HostState::Started,
         ..HostProvisioning::default()
     });
-    manifests::restore::hold(&mut agent.metadata);
+    stoa_manifests::restore::hold(&mut agent.metadata);
     put(staged, &key, &agent);
 }

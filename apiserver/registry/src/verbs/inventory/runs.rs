@@ -8,12 +8,12 @@
 //! | no such task | `pods.rs` recreates it, or else the agent stops the run |
 
 use jiff::Timestamp;
-use manifests::kinds::{RunTerms, RunTime, Task, TaskStatus};
-use manifests::lifecycle::TaskState;
-use manifests::ports::TaskAllocation;
-use manifests::resources::Ranges;
-use manifests::wire::KnownRun;
-use objects::metadata;
+use stoa_manifests::kinds::{RunTerms, RunTime, Task, TaskStatus};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::ports::TaskAllocation;
+use stoa_manifests::resources::Ranges;
+use stoa_manifests::wire::KnownRun;
+use stoa_objects::metadata;
 use serde_json::Value;
 
 use crate::field::field;

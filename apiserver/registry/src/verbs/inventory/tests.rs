@@ -2,8 +2,8 @@
 //! from second 100, and the restore is at second 200.
 
 use jiff::Timestamp;
-use manifests::restore::CLAIM_ANNOTATION;
-use objects::user::{AGENTS, User};
+use stoa_manifests::restore::CLAIM_ANNOTATION;
+use stoa_objects::user::{AGENTS, User};
 
 use super::*;
 use crate::verbs::admit::fixture::{AdmissionFixture, object};

@@ -4,11 +4,11 @@
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
-use manifests::kinds::agent_group::is_borrowed;
-use manifests::kinds::{Agent, VolumeObject, VolumePhase};
-use manifests::resources::Milli;
-use manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord, KnownVolume};
-use manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
+use stoa_manifests::kinds::agent_group::is_borrowed;
+use stoa_manifests::kinds::{Agent, VolumeObject, VolumePhase};
+use stoa_manifests::resources::Milli;
+use stoa_manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord, KnownVolume};
+use stoa_manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
 
 use super::{InventoryPlan, key_of, own_key};
 use crate::verbs::paired::claim::has_data;

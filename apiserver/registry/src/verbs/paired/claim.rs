@@ -8,17 +8,17 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::ResourceExt;
-use manifests::codec;
-use manifests::csi::PROVISIONER_ANNOTATIONS;
-use manifests::kinds::{GROUP, VolumeObject, VolumePhase};
-use manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord};
-use manifests::storage::import::AGENT_DELETED;
-use manifests::storage::{
+use stoa_manifests::codec;
+use stoa_manifests::csi::PROVISIONER_ANNOTATIONS;
+use stoa_manifests::kinds::{GROUP, VolumeObject, VolumePhase};
+use stoa_manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord};
+use stoa_manifests::storage::import::AGENT_DELETED;
+use stoa_manifests::storage::{
     self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
     PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE,
 };
-use objects::status::{GroupResource, StatusError};
-use objects::{keys, object};
+use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::{keys, object};
 use serde::de::DeserializeOwned;
 
 use super::{RemovedObjects, claim_import, put, read, remove, retained_volume};

@@ -10,20 +10,20 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::codec;
-use manifests::csi::{self, SELECTED_NODE_ANNOTATION};
-use manifests::kinds::{
+use stoa_manifests::codec;
+use stoa_manifests::csi::{self, SELECTED_NODE_ANNOTATION};
+use stoa_manifests::kinds::{
     BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, Volume, VolumeObject, VolumeSpec,
     VolumeStatus,
 };
-use manifests::selector::matches_node;
-use manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms};
-use manifests::storage::{
+use stoa_manifests::selector::matches_node;
+use stoa_manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms};
+use stoa_manifests::storage::{
     self, AWAITS_IMPORT_ANNOTATION, LOCAL_DRIVER, NO_PROVISIONER, PERSISTENT_VOLUME_FINALIZER,
     PROVISIONED_BY_ANNOTATION, READ_WRITE_ONCE_POD, STORAGE, VOLUME_NAMESPACE,
 };
-use objects::keys;
-use objects::status::{GroupResource, StatusError};
+use stoa_objects::keys;
+use stoa_objects::status::{GroupResource, StatusError};
 use serde_json::Value;
 
 use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
@@ -65,14 +65,14 @@ pub(crate) fn bind_claims(
         agent_labels: node
             .and_then(|node| node.metadata.labels)
             .unwrap_or_default(),
-        pool: spec.pool.as_deref().unwrap_or(mesos::names::DEFAULT_POOL),
+        pool: spec.pool.as_deref().unwrap_or(stoa_mesos_types::names::DEFAULT_POOL),
         pod_uid: spec.pod.as_ref().map(|pod| pod.uid.as_str()),
     };
     let references = spec.volumes.iter();
     for reference in references.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
         let name = &reference.claim_name;
         let found = task.bind(staged, context, reference).map_err(|problem| {
-            let tasks = GroupResource::new(manifests::kinds::GROUP, "tasks");
+            let tasks = GroupResource::new(stoa_manifests::kinds::GROUP, "tasks");
             let text = format!("its claim {name} {problem}");
             StatusError::conflict(&tasks, metadata.name.as_deref().unwrap_or_default(), &text)
         })?;
@@ -119,7 +119,7 @@ fn provision_if_selected(
         .filter(|class| class.provisioner == LOCAL_DRIVER)?;
     let node = staged.peek::<Node>(&keys::object("", "nodes", None, agent))?;
     let pool = pool_access::default_pool(staged, namespace)
-        .unwrap_or_else(|| mesos::names::DEFAULT_POOL.to_owned());
+        .unwrap_or_else(|| stoa_mesos_types::names::DEFAULT_POOL.to_owned());
     pool_access::check_pool(staged, namespace, &pool).ok()?;
     let task = ClaimingTask {
         namespace,

@@ -11,13 +11,13 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
-use manifests::csi::SELECTED_NODE_ANNOTATION;
-use manifests::kinds::{Agent, GROUP, Task, VolumeObject, VolumePhase};
-use manifests::lifecycle::TaskState;
-use manifests::storage::import::{IMPORT_AGENT_ANNOTATION, IMPORTED, SUPERSEDED_UID};
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER};
-use objects::keys;
-use objects::status::StatusError;
+use stoa_manifests::csi::SELECTED_NODE_ANNOTATION;
+use stoa_manifests::kinds::{Agent, GROUP, Task, VolumeObject, VolumePhase};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::storage::import::{IMPORT_AGENT_ANNOTATION, IMPORTED, SUPERSEDED_UID};
+use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 
 use super::claim::{claim_key, persistent_volume_key, volume_key};
 use super::claim_binding::{class_key, local_persistent_volume};

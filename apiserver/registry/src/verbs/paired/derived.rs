@@ -1,13 +1,13 @@
-//! Marks the objects that the server derives from others (`manifests::derived`).
+//! Marks the objects that the server derives from others (`stoa_manifests::derived`).
 
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use manifests::derived;
-use manifests::kinds::VolumeObject;
-use manifests::restore;
-use manifests::storage::{PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE};
-use objects::keys;
+use stoa_manifests::derived;
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::restore;
+use stoa_manifests::storage::{PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE};
+use stoa_objects::keys;
 
 use super::claim::{deleting_provisioner, persistent_volume_key, volume_key};
 use super::{put, read};

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Event, EventSource, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Resource;
-use manifests::codec;
-use manifests::kinds::{GROUP, Task};
-use objects::status::StatusError;
-use objects::{keys, metadata};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_objects::status::StatusError;
+use stoa_objects::{keys, metadata};
 use serde_json::Value;
 
 use self::histories::HistoryWriter;

@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Resource;
-use manifests::codec;
-use manifests::kinds::agent::LEASE_NAMESPACE;
-use manifests::kinds::{Agent, AgentSpec, GROUP};
-use objects::keys;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
+use stoa_manifests::kinds::{Agent, AgentSpec, GROUP};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 
 use super::{RemovedObjects, new_metadata, pod_block, put, read, remove};
 use crate::draft;

@@ -2,15 +2,15 @@
 //! PodNetwork. A block's name is its address, so the store's guards keep blocks from overlapping.
 
 use bytes::Bytes;
-use manifests::codec;
-use manifests::kinds::agent::{NETWORK_DEGRADED, NETWORK_PROBES, PEER_UNREACHABLE};
-use manifests::kinds::pod_network::{
+use stoa_manifests::codec;
+use stoa_manifests::kinds::agent::{NETWORK_DEGRADED, NETWORK_PROBES, PEER_UNREACHABLE};
+use stoa_manifests::kinds::pod_network::{
     POD_NETWORK_NAME, PodBlock, PodBlockSpec, PodBlockState, PodNetwork, PodNetworkSpec,
 };
-use manifests::kinds::{Agent, AgentPhase, AgentStatus, GROUP};
-use manifests::subnet::Subnet;
-use objects::status::{GroupResource, StatusCause, StatusError};
-use objects::{keys, object};
+use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus, GROUP};
+use stoa_manifests::subnet::Subnet;
+use stoa_objects::status::{GroupResource, StatusCause, StatusError};
+use stoa_objects::{keys, object};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -168,7 +168,7 @@ fn claim_block(
                 return Err(invalid(&format!("must be a /{prefix} of {}", spec.cidr)));
             }
             let mut new = new_metadata(context, None, &PodBlock::name_for(block));
-            manifests::derived::exclude_from_backup(&mut new);
+            stoa_manifests::derived::exclude_from_backup(&mut new);
             new
         }
     };

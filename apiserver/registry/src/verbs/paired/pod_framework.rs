@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::pool::DEFAULT_POOL;
-use manifests::kinds::submitter::{is_account_name, user_framework};
-use manifests::kinds::{
+use stoa_manifests::kinds::pool::DEFAULT_POOL;
+use stoa_manifests::kinds::submitter::{is_account_name, user_framework};
+use stoa_manifests::kinds::{
     Framework, FrameworkSpec, GROUP, ResourcePool, ResourcePoolSpec, Scheduler,
 };
-use objects::keys;
-use objects::status::{GroupResource, StatusError};
+use stoa_objects::keys;
+use stoa_objects::status::{GroupResource, StatusError};
 
 use super::{new_metadata, put};
 use crate::kinds::pod::task::other_scheduler;

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::{PodGang, TaskSpec};
-use objects::keys;
+use stoa_manifests::kinds::{PodGang, TaskSpec};
+use stoa_objects::keys;
 use serde::Deserialize;
 
 use crate::kinds::pod::task::other_scheduler;

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
-use manifests::kinds::VolumeObject;
-use manifests::selector::matches_node;
-use manifests::storage::import::SUPERSEDED_UID;
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
-use objects::keys;
+use stoa_manifests::kinds::VolumeObject;
+use stoa_manifests::selector::matches_node;
+use stoa_manifests::storage::import::SUPERSEDED_UID;
+use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
+use stoa_objects::keys;
 
 use super::claim::{
     PERSISTENT_VOLUMES, deleting_provisioner, has_data, persistent_volume_key, stored, volume_key,

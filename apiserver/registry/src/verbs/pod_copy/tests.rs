@@ -1,8 +1,8 @@
 //! Copies equal what the general path makes of the same Pods.
 
-use manifests::kinds::GROUP;
-use objects::keys;
-use objects::user::User;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::keys;
+use stoa_objects::user::User;
 use proptest::prelude::*;
 
 use super::*;
@@ -170,7 +170,7 @@ fn copies_have_the_bytes_and_errors_of_the_general_path() {
             common.iter().chain(own).for_each(|patch| json_patch::merge(&mut pod, patch));
             writes.push(creation(&pod));
             let patch = json!({"kind": "Pod", "metadata": {"name": format!("p-{first}"), "labels": {"new": "x"}}});
-            let merge = WriteAction::Patch(objects::body::BodyMediaType::MergePatch);
+            let merge = WriteAction::Patch(stoa_objects::body::BodyMediaType::MergePatch);
             writes.extend(is_patched.then(|| object_write(merge, "", &patch)));
         }
         prop_assert_eq!(outcome(&fixture, &writes, true), outcome(&fixture, &writes, false));

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use manifests::kinds::{GROUP, TaskSpec, TaskStatus};
-use objects::managed::field_manager::FieldManager;
-use objects::object;
-use objects::params::Params;
-use objects::status::StatusError;
-use objects::user::{AGENTS, MASTERS, User};
+use stoa_manifests::kinds::{GROUP, TaskSpec, TaskStatus};
+use stoa_objects::managed::field_manager::FieldManager;
+use stoa_objects::object;
+use stoa_objects::params::Params;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::{AGENTS, MASTERS, User};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use serde::Deserialize;
 use serde_json::json;
-use store::{MemoryStore, Txn};
+use stoa_store::{MemoryStore, Txn};
 
 use super::*;
 use crate::authorize::Authorizer;
@@ -209,7 +209,7 @@ fn reports_and_acknowledgements_take_the_fast_path() {
 }
 
 fn pod_key() -> bytes::Bytes {
-    objects::keys::object("", "pods", Some("n"), "t")
+    stoa_objects::keys::object("", "pods", Some("n"), "t")
 }
 
 /// Commits a write unless it is rejected. Returns the stored Pod and Task, after checking that each
@@ -351,7 +351,7 @@ fn a_write_trims_the_updates_that_the_framework_has_acknowledged() {
         let mut store = store_with(&[mesos_task()]);
         let mut staged = StagedTxn::new(store.view().clone());
         let status = json!({"acknowledgedRevision": revision});
-        let key = objects::keys::object(GROUP, "frameworks", Some("n"), "f");
+        let key = stoa_objects::keys::object(GROUP, "frameworks", Some("n"), "f");
         staged.put(&key, json!({"metadata": {"name": "f"}, "status": status}));
         store.apply(0, &staged.commit(0, 0).unwrap().txn);
         // The second write must keep the update of the first.
@@ -393,10 +393,10 @@ proptest! {
             let spec = TaskSpec::deserialize(&task["spec"]).unwrap();
             let before = TaskStatus::deserialize(&task["status"]).unwrap();
             let requested = spec.resources.exact().unwrap();
-            let taken = manifests::ports::allocate(&spec, requested.clone(), &requested, &Default::default());
+            let taken = stoa_manifests::ports::allocate(&spec, requested.clone(), &requested, &Default::default());
             let placement = TaskPlacement {
                 is_revocable: false,
-                terms: &manifests::kinds::RunTerms::default(),
+                terms: &stoa_manifests::kinds::RunTerms::default(),
                 agent: "a3",
                 reserved: &Default::default(),
                 reservation: None,

@@ -1,7 +1,7 @@
 //! Validation ratcheting: what can be done with a stored object that validation refuses.
 
-use objects::metadata;
-use objects::user::User;
+use stoa_objects::metadata;
+use stoa_objects::user::User;
 use serde_json::{Value, json};
 
 use crate::testing::resource;
@@ -122,7 +122,7 @@ fn a_stored_error_excuses_no_other() {
 #[test]
 fn a_definition_may_keep_a_pattern_that_is_refused() {
     let resource = resource("CustomResourceDefinition");
-    let mut stored = serde_json::to_value(&manifests::kinds::definitions()[0]).unwrap();
+    let mut stored = serde_json::to_value(&stoa_manifests::kinds::definitions()[0]).unwrap();
     stored["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] =
         json!({"type": "object", "properties": {"a": {"type": "string", "pattern": "(?=a)"}}});
     let refuses_pattern = |old| {

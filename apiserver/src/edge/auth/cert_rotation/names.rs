@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use registry::service_ranges::{API_SERVICE, ServiceRanges};
-use store::{ReplicatedStore, TxnError};
+use stoa_registry::service_ranges::{API_SERVICE, ServiceRanges};
+use stoa_store::{ReplicatedStore, TxnError};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use manifests::codec;
-use objects::keys;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 use serde::{Deserialize, Serialize};
-use store::{Txn, TxnGuard, TxnOp, TxnOutcome};
+use stoa_store::{Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use crate::ambient;
 use crate::edge::context::ApiContext;

@@ -5,11 +5,11 @@ use std::sync::PoisonError;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use client::edge::outgoing::OutgoingError;
+use stoa_client::edge::outgoing::OutgoingError;
 use http::{Request, header};
 use http_body_util::Full;
-use manifests::codec;
-use objects::status::StatusError;
+use stoa_manifests::codec;
+use stoa_objects::status::StatusError;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest;
 use serde::{Deserialize, Serialize};

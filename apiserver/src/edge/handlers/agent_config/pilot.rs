@@ -1,8 +1,8 @@
 //! Finds what a pilot leaves to its array: the text of the script, and the ciphertext of the variables.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::kinds::PilotSpec;
-use manifests::kinds::submission::{SealedVariables, Submission};
+use stoa_manifests::kinds::PilotSpec;
+use stoa_manifests::kinds::submission::{SealedVariables, Submission};
 
 /// Returns the submission with both parts, or `None` if `job` only has the name of the pilot's array.
 pub(super) fn complete_submission(pilot: &PilotSpec, job: &Job) -> Option<Submission> {

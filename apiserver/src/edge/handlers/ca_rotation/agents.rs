@@ -2,10 +2,10 @@
 //! a certificate from it, so every replica knows, even after a restart. An agent without a record
 //! counts as lacking the new CA.
 
-use manifests::kinds::GROUP;
-use objects::keys;
-use registry::authorize;
-use store::{StoreView, TxnOp};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::keys;
+use stoa_registry::authorize;
+use stoa_store::{StoreView, TxnOp};
 
 use crate::edge::auth::cert_rotation::txn;
 use crate::edge::context::ApiContext;

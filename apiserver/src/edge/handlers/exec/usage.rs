@@ -12,11 +12,11 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http_body_util::{BodyExt, Limited};
-use manifests::codec;
-use manifests::kinds::{GROUP, VERSION};
-use manifests::lifecycle::TaskState;
-use manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
-use objects::status::{GroupResource, StatusError};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
+use stoa_objects::status::{GroupResource, StatusError};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -162,7 +162,7 @@ pub(crate) async fn fetch(
 
 #[cfg(test)]
 mod tests {
-    use manifests::wire::TaskUsage;
+    use stoa_manifests::wire::TaskUsage;
     use serde_json::json;
 
     use super::*;

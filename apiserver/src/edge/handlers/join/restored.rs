@@ -4,14 +4,14 @@
 //! owner of the name. So the first request under a name settles it, once for each restore. A join
 //! token gains nothing from this: its certificates are newer.
 
-use objects::keys;
-use objects::status::StatusError;
-use objects::user::PROVISIONED_AGENTS;
-use registry::staged_txn::StagedTxn;
-use registry::verbs::inventory::restore::readmit_host;
-use registry::write::WriteContext;
-use store::backup::LostPeriod;
-use store::{StoreView, Txn, TxnOp};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
+use stoa_objects::user::PROVISIONED_AGENTS;
+use stoa_registry::staged_txn::StagedTxn;
+use stoa_registry::verbs::inventory::restore::readmit_host;
+use stoa_registry::write::WriteContext;
+use stoa_store::backup::LostPeriod;
+use stoa_store::{StoreView, Txn, TxnOp};
 
 use super::unchanged_guard;
 use crate::ambient;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use manifests::kinds::GROUP;
-use objects::{keys, object};
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::{keys, object};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
-use store::{KeyChange, KvItem, ReplicatedStore, StoreView};
+use stoa_store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 use tokio::sync::watch;
 
 use crate::ambient;

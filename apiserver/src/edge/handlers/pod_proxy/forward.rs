@@ -1,8 +1,8 @@
 //! TCP connections to tasks, through the port forwarding of their agents.
 
 use bytes::Bytes;
-use client::channel::{ChannelFrame, PROTOCOLS};
-use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use stoa_client::channel::{ChannelFrame, PROTOCOLS};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, StatusCode, header};

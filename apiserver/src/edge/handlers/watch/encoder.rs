@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::object::{self, ResponseObject};
-use objects::order;
-use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use stoa_objects::object::{self, ResponseObject};
+use stoa_objects::order;
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
-use store::{KvItem, Revision};
+use stoa_store::{KvItem, Revision};
 
 use crate::edge::transport::negotiate::Representation;
 use crate::hub::event::frame;

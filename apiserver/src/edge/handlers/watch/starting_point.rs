@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::params::{Params, ResourceVersionMatch};
-use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
-use registry::read::ListCursor;
-use store::{ReplicatedStore, Revision};
+use stoa_objects::params::{Params, ResourceVersionMatch};
+use stoa_objects::registry::ResourceDescriptor;
+use stoa_objects::status::{StatusCause, StatusError};
+use stoa_registry::read::ListCursor;
+use stoa_store::{ReplicatedStore, Revision};
 
 use crate::engine::ApiEngine;
 use crate::flow_control::current;
@@ -149,13 +149,13 @@ async fn wait_for_revision(store: &ReplicatedStore, at_least: Revision) -> Resul
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use store::{Txn, TxnOp};
+    use stoa_store::{Txn, TxnOp};
 
     use super::*;
     use crate::engine::tests::rig::EngineFixture;
-    use objects::keys;
-    use objects::object;
-    use objects::selector::Selector;
+    use stoa_objects::keys;
+    use stoa_objects::object;
+    use stoa_objects::selector::Selector;
 
     /// 300 tasks of 100 agents.
     async fn tasks(fixture: &EngineFixture) {

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Body, Frame};
-use objects::status::StatusError;
-use registry::read::ListCursor;
-use store::{Compacted, ReplicatedStore, Revision};
+use stoa_objects::status::StatusError;
+use stoa_registry::read::ListCursor;
+use stoa_store::{Compacted, ReplicatedStore, Revision};
 use tokio::time::{Instant, Sleep};
 
 use super::encoder::{self, WatchEncoder};

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, header};
 use http_body::Body as _;
-use http2::frame::Http2ErrorCode;
-use http2::session::Http2Session;
+use stoa_http2::frame::Http2ErrorCode;
+use stoa_http2::session::Http2Session;
 use tokio::time::Instant;
 
 use super::upload::Upload;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use health::Health;
+use stoa_health::Health;
 use kube::{Client, ResourceExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -136,7 +136,7 @@ async fn add_pending_claims(client: &Client, groups: &mut ProblemGroups) {
             Some(true) => {
                 let name = claim.name_any();
                 let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
-                let cause = format!("class {}", manifests::storage::class_name(&claim));
+                let cause = format!("class {}", stoa_manifests::storage::class_name(&claim));
                 groups.add(
                     (namespace, cause),
                     ObjectName::new("pvc", &name),

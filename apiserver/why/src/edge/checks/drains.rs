@@ -2,11 +2,11 @@
 //!
 //! `kubectl drain` stores nothing but the cordon, so that stands for a drain of either client.
 
-use health::Health;
+use stoa_health::Health;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::core::Selector;
 use kube::{Client, ResourceExt};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 
 use crate::edge::read::{self, ReadResult};
 use crate::explain::{self, count};

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use health::Health;
+use stoa_health::Health;
 use k8s_openapi::api::core::v1::{Event, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use kube::{Client, ResourceExt};
-use manifests::ingress::ProblemEffect;
-use manifests::kinds::ingress_parameters::IngressParameters;
-use manifests::kinds::{API_VERSION, Agent};
+use stoa_manifests::ingress::ProblemEffect;
+use stoa_manifests::kinds::ingress_parameters::IngressParameters;
+use stoa_manifests::kinds::{API_VERSION, Agent};
 
 use crate::edge::diagnose::Diagnosis;
 use crate::edge::lister::ScopedLister;
@@ -302,7 +302,7 @@ fn ingress_problem(
     {
         return Some(gravest.effect.reason());
     }
-    if !manifests::wire::ingress_conflicts(ingress).is_empty() {
+    if !stoa_manifests::wire::ingress_conflicts(ingress).is_empty() {
         return Some("HostConflict");
     }
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use health::Health;
+use stoa_health::Health;
 use kube::Client;
-use manifests::client_load::{ClientLoad, ServerLoadList};
-use manifests::stored_bytes::{NamespaceBytes, StoredBytesList};
+use stoa_manifests::client_load::{ClientLoad, ServerLoadList};
+use stoa_manifests::stored_bytes::{NamespaceBytes, StoredBytesList};
 
 use super::{add_explained, server_report};
 use crate::edge::read;
@@ -139,7 +139,7 @@ fn describe_namespace(usage: &NamespaceBytes) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use manifests::codec;
+    use stoa_manifests::codec;
     use serde_json::json;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Lists the problems of the servers, for a user who may list the members.
 
-use health::Health;
+use stoa_health::Health;
 use kube::Client;
 use serde::Deserialize;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use health::Health;
+use stoa_health::Health;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
-use manifests::kinds::tenant;
-use manifests::selector::is_empty;
+use stoa_manifests::kinds::tenant;
+use stoa_manifests::selector::is_empty;
 use serde_json::json;
 
 use super::network::NETWORKING;

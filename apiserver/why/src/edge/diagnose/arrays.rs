@@ -2,14 +2,14 @@
 //! at most one chunk of rows, however large the array is.
 
 use futures::future::join_all;
-use manifests::codec;
-use manifests::kinds::Task;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::RunRow;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{self, GPUS};
-use manifests::wire::IndexLogHeader;
-use manifests::workload::IndexSet;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::RunRow;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::{self, GPUS};
+use stoa_manifests::wire::IndexLogHeader;
+use stoa_manifests::workload::IndexSet;
 
 use super::{CAUSES_MAX, Diagnosis};
 use crate::edge::read::{self, error_text};

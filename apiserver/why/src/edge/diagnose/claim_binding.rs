@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PodSpec};
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::storage::{self, NO_PROVISIONER};
+use stoa_manifests::storage::{self, NO_PROVISIONER};
 
 use super::storage::{CLASSES, VOLUMES};
 use super::{CAUSES_MAX, Diagnosis};

@@ -4,8 +4,8 @@
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::ResourceExt;
-use manifests::kinds::ingress_parameters::{IngressParameters, parameters_name};
-use manifests::wire::{hosts_without_secret, ingress_class};
+use stoa_manifests::kinds::ingress_parameters::{IngressParameters, parameters_name};
+use stoa_manifests::wire::{hosts_without_secret, ingress_class};
 
 use super::Diagnosis;
 use crate::edge::read;

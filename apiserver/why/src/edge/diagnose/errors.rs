@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, Secret, Service, Volume};
 use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleBinding};
 use kube::ResourceExt;
-use manifests::wire::{ArchivedImage, ArchivedImageList};
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
 
 use super::{CAUSES_MAX, Diagnosis};
 use crate::edge::read;

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use health::Health;
+use stoa_health::Health;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::ResourceExt;
 use kube::core::PartialObjectMeta;
-use manifests::ingress::{BasicAuth, ClientCertificateAuth, IngressSettings, ProblemEffect};
-use manifests::kinds::Task;
-use manifests::wire::{
+use stoa_manifests::ingress::{BasicAuth, ClientCertificateAuth, IngressSettings, ProblemEffect};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::wire::{
     BUILTIN_INGRESS_CONTROLLER, SharedName, ingress_class, ingress_conflicts, ingress_hosts,
 };
 
@@ -465,7 +465,7 @@ impl Diagnosis<'_> {
         ingress: &Ingress,
     ) -> Vec<ReachabilityNote> {
         let policies = self.policies().await;
-        if policies.is_empty() || !manifests::wire::is_builtin_ingress(ingress) {
+        if policies.is_empty() || !stoa_manifests::wire::is_builtin_ingress(ingress) {
             return Vec::new();
         }
         let Ok(peer_sets) = self.list("apis/stoa.dev/v1", "peersets", "").await else {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use manifests::kinds::{Task, TaskGroup};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{Task, TaskGroup};
+use stoa_manifests::lifecycle::TaskState;
 use serde::de::DeserializeOwned;
 
 use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};

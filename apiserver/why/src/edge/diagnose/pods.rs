@@ -2,8 +2,8 @@
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::Task;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{AGENT_TIMEOUT, CAUSES_MAX, Diagnosis, nested};
 use crate::explain::log_line::LogLine;

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::kinds::{Task, VolumeObject};
-use manifests::lifecycle::TaskState;
-use manifests::storage::{self, VOLUME_NAMESPACE};
+use stoa_manifests::kinds::{Task, VolumeObject};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::storage::{self, VOLUME_NAMESPACE};
 use serde::de::DeserializeOwned;
 
 use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};
@@ -35,7 +35,7 @@ impl Diagnosis<'_> {
                 .metadata
                 .annotations
                 .as_ref()
-                .and_then(|all| all.get(manifests::csi::SELECTED_NODE_ANNOTATION));
+                .and_then(|all| all.get(stoa_manifests::csi::SELECTED_NODE_ANNOTATION));
             findings.push(match selected {
                 Some(node) => {
                     finding!(

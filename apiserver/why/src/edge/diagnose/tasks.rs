@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use health::UnmetDependency;
-use manifests::accept::WaitReasons;
-use manifests::kinds::gpu::{GpuHealth, GpuList};
-use manifests::kinds::{Framework, Offer, OfferPhase, Task, TaskGroup};
-use manifests::lifecycle::TaskState;
-use manifests::resources::GPUS;
+use stoa_health::UnmetDependency;
+use stoa_manifests::accept::WaitReasons;
+use stoa_manifests::kinds::gpu::{GpuHealth, GpuList};
+use stoa_manifests::kinds::{Framework, Offer, OfferPhase, Task, TaskGroup};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::resources::GPUS;
 
 use super::Diagnosis;
 use crate::edge::read::{self, ReadResult};
@@ -26,7 +26,7 @@ impl Diagnosis<'_> {
             return findings;
         }
 
-        let health = health::of_task(task, self.now);
+        let health = stoa_health::of_task(task, self.now);
         let state = explain::state(task);
         if state == TaskState::Running {
             findings[0].append(explain::health_suffix(&health));

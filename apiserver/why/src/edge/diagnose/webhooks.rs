@@ -1,6 +1,6 @@
 //! Follows admission webhooks to the endpoints of their Services.
 
-use health::Health;
+use stoa_health::Health;
 use k8s_openapi::api::admissionregistration::v1::ServiceReference;
 use k8s_openapi::api::core::v1::Service;
 

@@ -121,7 +121,7 @@ fn a_lost_scheduler_is_the_only_obstacle() {
             .text()
             .ends_with("failover timeout of 60 s")
     );
-    assert!(health::of_framework(&lost.framework.status.unwrap()).is_problem());
+    assert!(stoa_health::of_framework(&lost.framework.status.unwrap()).is_problem());
 }
 
 #[test]

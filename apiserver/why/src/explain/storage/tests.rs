@@ -7,7 +7,7 @@ use crate::finding::text_of;
 use crate::workload::fixtures::rows;
 
 fn parse<K: DeserializeOwned>(yaml: &str) -> K {
-    let value = manifests::decode::parse_value(format!("{{{yaml}}}").as_bytes());
+    let value = stoa_manifests::decode::parse_value(format!("{{{yaml}}}").as_bytes());
     serde_json::from_value(value.unwrap()).unwrap()
 }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use manifests::duration::Span;
-use manifests::kinds::{Reservation, Task, TaskStatus};
-use manifests::resources::ResourceList;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{Reservation, Task, TaskStatus};
+use stoa_manifests::resources::ResourceList;
 use serde::{Deserialize, Serialize};
 
 use crate::queue_listing::items::scalars;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::resources::{ResourceList, Resources};
+use stoa_manifests::resources::{ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
 use super::span::{TimelineSpan, TimelineSpanType};

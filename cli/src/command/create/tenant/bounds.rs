@@ -1,8 +1,8 @@
 //! The LimitRange and the ResourceQuota of a new tenant, and their flags.
 
-use manifests::resources::{CPUS, MEM, ResourceList};
-use manifests::stored_bytes;
-use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
+use stoa_manifests::resources::{CPUS, MEM, ResourceList};
+use stoa_manifests::stored_bytes;
+use stoa_objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::parse_resources;

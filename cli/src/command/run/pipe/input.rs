@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::channel::STDIN;
-use client::pipe::{CHUNK_BYTES, PipeMessage, SendWindow};
+use stoa_client::channel::STDIN;
+use stoa_client::pipe::{CHUNK_BYTES, PipeMessage, SendWindow};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, SeekFrom, fstat, seek, stat};
 use rustix::io::{Errno, pread, read, retry_on_intr};

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use bytes::Bytes;
-use client::channel::STDERR;
+use stoa_client::channel::STDERR;
 use tokio::sync::{oneshot, watch};
 
 use crate::exit::{CliError, CliResult};

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::upload::Upload;
+use stoa_manifests::kinds::upload::Upload;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{Mode, OFlags};
 use tar::{Builder, EntryType, Header};

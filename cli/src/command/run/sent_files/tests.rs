@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, UNIX_EPOCH};
 
-use manifests::kinds::upload::Upload;
+use stoa_manifests::kinds::upload::Upload;
 use tempfile::tempdir;
 
 use super::*;

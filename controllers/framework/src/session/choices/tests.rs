@@ -1,9 +1,9 @@
 //! Rounds in which the allocator's scores show free capacity.
 
-use client::ListWatchUpdate::{Item, Synced};
-use manifests::accept::PlacementScores;
-use manifests::codec::from_value;
-use manifests::kinds::{Framework, TaskSpec, VolumeObject};
+use stoa_client::ListWatchUpdate::{Item, Synced};
+use stoa_manifests::accept::PlacementScores;
+use stoa_manifests::codec::from_value;
+use stoa_manifests::kinds::{Framework, TaskSpec, VolumeObject};
 use serde_json::{Value, json};
 
 use super::*;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use client::FailureStatus;
-use controllers::core::ScoreScope;
-use controllers::model::ObjectKey;
-use manifests::accept::PlacementScores;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_client::FailureStatus;
+use stoa_controllers::core::ScoreScope;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::accept::PlacementScores;
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 use stoa_framework::FrameworkScheduler;
 

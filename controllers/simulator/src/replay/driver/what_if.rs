@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use controllers::event::Event;
-use controllers::model::{ObjectKey, ResourceType};
-use controllers::object_cache::RESOURCE_TYPES;
-use manifests::codec;
-use manifests::kinds::API_VERSION;
+use stoa_controllers::event::Event;
+use stoa_controllers::model::{ObjectKey, ResourceType};
+use stoa_controllers::object_cache::RESOURCE_TYPES;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::API_VERSION;
 use serde::Serialize;
 use serde_json::{Value, json};
 

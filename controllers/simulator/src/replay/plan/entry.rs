@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use controllers::model::{ObjectKey, ObjectName};
-use manifests::codec;
-use manifests::decode::{ManifestDocument, ManifestProblem, check};
-use manifests::duration::Span;
-use manifests::kinds::AbilitySet;
-use manifests::resources::ResourceList;
+use stoa_controllers::model::{ObjectKey, ObjectName};
+use stoa_manifests::codec;
+use stoa_manifests::decode::{ManifestDocument, ManifestProblem, check};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::AbilitySet;
+use stoa_manifests::resources::ResourceList;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

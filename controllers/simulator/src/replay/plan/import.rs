@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use controllers::model::ObjectKey;
-use controllers::object_cache::RESOURCE_TYPES;
-use manifests::codec;
-use manifests::condition::Condition;
-use manifests::dependency::{After, DependencyState, RequiredEnd, WorkKind};
-use manifests::duration::Span;
-use manifests::kinds::{AgentPhase, Demand, FrameworkSpec, Scheduler, TaskGroup, TaskSpec};
-use manifests::lifecycle::TaskState;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::object_cache::RESOURCE_TYPES;
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::dependency::{After, DependencyState, RequiredEnd, WorkKind};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{AgentPhase, Demand, FrameworkSpec, Scheduler, TaskGroup, TaskSpec};
+use stoa_manifests::lifecycle::TaskState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use controllers::model::ObjectKey;
-use manifests::duration::Span;
-use manifests::{codec, names};
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::duration::Span;
+use stoa_manifests::{codec, names};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

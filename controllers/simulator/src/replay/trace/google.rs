@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
 
 use super::super::job::JobTemplate;

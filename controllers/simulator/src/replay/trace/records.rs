@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use controllers::model::{ObjectKey, ObjectName};
+use stoa_controllers::model::{ObjectKey, ObjectName};
 use serde_json::{Value, json};
 
 use super::super::job::{JobTemplate, ReplayJob};

@@ -3,7 +3,7 @@
 
 use std::io::{self, BufRead};
 
-use manifests::codec;
+use stoa_manifests::codec;
 use serde_json::Value;
 
 use super::TraceFormat;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use client::list_decoder::{ListDecoder, VaryingField, decode_into, utf8};
-use manifests::codec;
-use manifests::kinds::{Task, TaskStatus};
+use stoa_client::list_decoder::{ListDecoder, VaryingField, decode_into, utf8};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{Task, TaskStatus};
 use serde_json::Result;
 
 use super::{CommonTaskParts, hide_pod_owner, is_retry_pilot};
@@ -150,7 +150,7 @@ impl TaskInParts {
 
 #[cfg(test)]
 mod tests {
-    use manifests::kinds::PodGang;
+    use stoa_manifests::kinds::PodGang;
     use serde_json::{Value, json};
 
     use super::*;

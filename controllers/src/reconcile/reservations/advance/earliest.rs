@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::AgentPhase;
-use manifests::resources::Resources;
+use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::resources::Resources;
 
 use super::fit::{BookingFit, maintenance_periods};
 use super::quota::BookingQuota;

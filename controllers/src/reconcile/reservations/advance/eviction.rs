@@ -7,9 +7,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::duration::Span;
-use manifests::kinds::{AgentPhase, PlannedAgent, Scheduler};
-use manifests::resources::Resources;
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::{AgentPhase, PlannedAgent, Scheduler};
+use stoa_manifests::resources::Resources;
 
 use super::fit::BookingFit;
 use super::handover::StayingTask;

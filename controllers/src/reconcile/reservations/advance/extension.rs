@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use manifests::condition::{self, Condition};
-use manifests::kinds::ReservationStatus;
+use stoa_manifests::condition::{self, Condition};
+use stoa_manifests::kinds::ReservationStatus;
 
 use super::fit::BookingFit;
 use super::quota::BookingQuota;

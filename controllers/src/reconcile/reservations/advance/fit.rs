@@ -1,7 +1,7 @@
 //! Checks whether an agent will have a reservation's resources free for a period.
 
-use manifests::kinds::{AgentPhase, PlannedAgent};
-use manifests::resources::Resources;
+use stoa_manifests::kinds::{AgentPhase, PlannedAgent};
+use stoa_manifests::resources::Resources;
 
 use super::handover::StayingTask;
 use crate::evict::reservable_at_start;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::resources::{ResourceList, Resources};
+use stoa_manifests::resources::{ResourceList, Resources};
 use serde_json::json;
 
 use super::fit::{BookingFit, holds_and_bookings};

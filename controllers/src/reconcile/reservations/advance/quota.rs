@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::resources::Resources;
+use stoa_manifests::resources::Resources;
 
 use super::fit::BookingFit;
 use crate::demand::{GuaranteeHeadroom, ReservedPeaks, reserved_during, reserved_on};

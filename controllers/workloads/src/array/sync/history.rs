@@ -1,9 +1,9 @@
 //! Reads and writes the head of an array's history.
 
 use k8s_openapi::api::batch::v1::Job;
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::submission::Submission;
-use manifests::workload::{ArrayProgress, RERUN_ANNOTATION};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::workload::{ArrayProgress, RERUN_ANNOTATION};
 
 use crate::array::pilot::PilotDraft;
 use crate::array::recording::RowRecorder;

@@ -1,7 +1,7 @@
 //! Creates the pilots that an array lacks, and deletes the pending ones that it does not need.
 
 use jiff::SignedDuration;
-use manifests::bundle::TransactionVerb;
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::{ArraySync, PILOTS_PER_PLAN_MAX};
 use crate::array::new_pilots::{

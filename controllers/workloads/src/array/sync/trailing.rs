@@ -4,7 +4,7 @@
 //! create and end pilots at that rate.
 
 use jiff::SignedDuration;
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::ArraySync;
 use crate::array::pilot::PilotDraft;

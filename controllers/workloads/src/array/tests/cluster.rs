@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::kinds::run_history::RunHistory;
-use manifests::kinds::run_table::RunRow;
-use manifests::lifecycle::TaskState;
-use manifests::workload::{
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::kinds::run_table::RunRow;
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{
     ARRAY_MANAGER, IndexSet, JobCancellation, RERUN_ANNOTATION, RERUN_INDEXES_ANNOTATION,
 };
 use serde_json::{Value, json};

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::run_table::{RunResult, RunRow, RunTable};
-use manifests::kinds::{PilotSpec, PilotStatus, RunningIndex};
-use manifests::lifecycle::TaskState;
-use manifests::workload::IndexSet;
+use stoa_manifests::kinds::run_table::{RunResult, RunRow, RunTable};
+use stoa_manifests::kinds::{PilotSpec, PilotStatus, RunningIndex};
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::IndexSet;
 use serde_json::Value;
 
 /// Returns the duration in milliseconds and the exit code of an index's run.

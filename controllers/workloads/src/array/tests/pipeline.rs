@@ -1,7 +1,7 @@
 //! Dependencies by index, reruns of single indexes, and the limit on failures.
 
-use manifests::lifecycle::TaskState;
-use manifests::workload::{
+use stoa_manifests::lifecycle::TaskState;
+use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, RERUN_INDEXES_ANNOTATION,
 };
 use serde_json::{Value, json};

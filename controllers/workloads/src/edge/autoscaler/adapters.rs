@@ -89,7 +89,7 @@ async fn read_one(
         let request = request
             .body(Vec::new())
             .map_err(|error| error.to_string())?;
-        match client::request::<CustomMetricList>(client, request).await {
+        match stoa_client::request::<CustomMetricList>(client, request).await {
             Ok(list) => return Ok(list.items.unwrap_or_default()),
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 problem = format!(
@@ -127,7 +127,7 @@ async fn object_path(
     if let Some(problem) = [version, group]
         .into_iter()
         .filter(|it| !it.is_empty())
-        .find_map(manifests::names::dns_subdomain)
+        .find_map(stoa_manifests::names::dns_subdomain)
     {
         return Err(format!("{api_version:?} in describedObject: {problem}"));
     }

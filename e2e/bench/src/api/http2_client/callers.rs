@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use harness::{TestError, TestResult};
+use stoa_harness::{TestError, TestResult};
 use http::StatusCode;
-use http2::streams::Http2StreamMap;
+use stoa_http2::streams::Http2StreamMap;
 
 use super::session::Event;
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
-use harness::{TestError, TestResult};
+use stoa_harness::{TestError, TestResult};
 use http::StatusCode;
-use http2::frame::Http2ErrorCode;
+use stoa_http2::frame::Http2ErrorCode;
 use rustix::net::Shutdown;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
+use stoa_http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 
 /// The next item parsed from the input.
 #[derive(Debug, PartialEq, Eq)]

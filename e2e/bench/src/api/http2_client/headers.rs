@@ -2,9 +2,9 @@
 //! table, so encoding takes a few copies.
 
 use http::{Method, StatusCode};
-use http2::hpack::decode::HpackDecoder;
-use http2::hpack::encode::{indexed, literal};
-use http2::hpack::table::HpackName;
+use stoa_http2::hpack::decode::HpackDecoder;
+use stoa_http2::hpack::encode::{indexed, literal};
+use stoa_http2::hpack::table::HpackName;
 
 use super::BenchRequest;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use harness::{TestError, TestResult};
+use stoa_harness::{TestError, TestResult};
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{Instant, Sleep};
 use tokio_util::io::poll_read_buf;
@@ -174,7 +174,7 @@ mod tests {
     use tokio::task::coop;
 
     use super::*;
-    use harness::wait;
+    use stoa_harness::wait;
 
     /// A task that has used up its tokio budget gets `Pending` although data is ready, and must be
     /// woken again.

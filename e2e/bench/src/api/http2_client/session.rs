@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use http::StatusCode;
-use http2::block::PartialHeaderBlock;
-use http2::flow::{INITIAL_WINDOW, ReceiveWindow};
-use http2::frame::{self, Http2ErrorCode};
-use http2::hpack::decode::HpackDecoder;
-use http2::streams::Http2StreamMap;
+use stoa_http2::block::PartialHeaderBlock;
+use stoa_http2::flow::{INITIAL_WINDOW, ReceiveWindow};
+use stoa_http2::frame::{self, Http2ErrorCode};
+use stoa_http2::hpack::decode::HpackDecoder;
+use stoa_http2::streams::Http2StreamMap;
 
 use super::frame_parser::FrameParser;
 use super::{BenchRequest, headers};

@@ -5,14 +5,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::pki::{self, CertSubject, ClusterCa};
+use stoa_apiserver::pki::{self, CertSubject, ClusterCa};
 use bytes::Bytes;
 use futures::StreamExt;
-use harness::{TestResult, wait};
+use stoa_harness::{TestResult, wait};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
-use http2::frame::{self, HEADER_BYTES, Http2FrameHeader};
+use stoa_http2::frame::{self, HEADER_BYTES, Http2FrameHeader};
 use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;

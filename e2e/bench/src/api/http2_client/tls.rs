@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Write};
 
-use harness::{TestError, TestResult};
+use stoa_harness::{TestError, TestResult};
 use rustls::ClientConnection;
 
 pub(super) struct ClientTlsCodec(ClientConnection);

@@ -16,8 +16,8 @@ fn bytes(key: &history::HistoryKey) -> Bytes {
     Bytes::copy_from_slice(key)
 }
 
-pub(super) fn txn(txn: &history::HistoryTxn, request_id: u128, stamp_ms: u64) -> store::Txn {
-    store::Txn {
+pub(super) fn txn(txn: &history::HistoryTxn, request_id: u128, stamp_ms: u64) -> stoa_store::Txn {
+    stoa_store::Txn {
         request_id,
         stamp_ms,
         guards: txn.guards.iter().map(guard).collect(),
@@ -25,37 +25,37 @@ pub(super) fn txn(txn: &history::HistoryTxn, request_id: u128, stamp_ms: u64) ->
     }
 }
 
-fn guard(guard: &history::HistoryGuard) -> store::TxnGuard {
+fn guard(guard: &history::HistoryGuard) -> stoa_store::TxnGuard {
     match guard {
-        history::HistoryGuard::Exists(key) => store::TxnGuard::Exists(bytes(key)),
-        history::HistoryGuard::Absent(key) => store::TxnGuard::Absent(bytes(key)),
-        history::HistoryGuard::RevisionIs { key, revision } => store::TxnGuard::Revision {
+        history::HistoryGuard::Exists(key) => stoa_store::TxnGuard::Exists(bytes(key)),
+        history::HistoryGuard::Absent(key) => stoa_store::TxnGuard::Absent(bytes(key)),
+        history::HistoryGuard::RevisionIs { key, revision } => stoa_store::TxnGuard::Revision {
             key: bytes(key),
             revision: *revision,
         },
     }
 }
 
-fn op(op: &history::HistoryOp) -> store::TxnOp {
+fn op(op: &history::HistoryOp) -> stoa_store::TxnOp {
     match op {
-        history::HistoryOp::Put { key, value } => store::TxnOp::Put {
+        history::HistoryOp::Put { key, value } => stoa_store::TxnOp::Put {
             key: bytes(key),
             value: bytes(value),
         },
-        history::HistoryOp::Delete { key } => store::TxnOp::Delete { key: bytes(key) },
+        history::HistoryOp::Delete { key } => stoa_store::TxnOp::Delete { key: bytes(key) },
     }
 }
 
-pub(super) fn outcome(outcome: store::TxnOutcome) -> history::HistoryOutcome {
+pub(super) fn outcome(outcome: stoa_store::TxnOutcome) -> history::HistoryOutcome {
     match outcome {
-        store::TxnOutcome::Applied {
+        stoa_store::TxnOutcome::Applied {
             revision,
             revisions,
         } => history::HistoryOutcome::Applied {
             revision,
             revisions,
         },
-        store::TxnOutcome::Refused {
+        stoa_store::TxnOutcome::Refused {
             guard, revision, ..
         } => history::HistoryOutcome::Refused { guard, revision },
     }
@@ -90,7 +90,7 @@ pub(super) fn snapshot(read: &NodeReadResult) -> history::HistorySnapshot {
 }
 
 pub(super) fn event(change: &NodeChange, at: history::Nanos) -> history::RecordedEvent {
-    let value = |item: &Option<store::KvItem>| item.as_ref().map(|item| key(&item.value));
+    let value = |item: &Option<stoa_store::KvItem>| item.as_ref().map(|item| key(&item.value));
     history::RecordedEvent {
         at,
         revision: change.revision,

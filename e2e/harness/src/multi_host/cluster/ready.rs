@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::{Agent, AgentPhase, Constraint, ConstraintOperator, Task};
-use manifests::lifecycle::TaskState;
+use stoa_manifests::kinds::{Agent, AgentPhase, Constraint, ConstraintOperator, Task};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{MultiHostCluster, SERVERS, TENANT};
 use crate::problems::{self, ProblemState};

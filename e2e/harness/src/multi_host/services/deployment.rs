@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 use serde_json::{Value, json};
 
 use super::STEP_TIMEOUT;

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddrV4, TcpStream};
 use std::time::Instant;
 
-use ::mesos::wire::MesosWireFormat;
+use stoa_mesos_types::wire::MesosWireFormat;
 use clap::ValueEnum;
 use serde_json::json;
 

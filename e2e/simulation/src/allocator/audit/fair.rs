@@ -13,11 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controllers::core::ControllerCore;
-use controllers::model::{CachedFramework, CachedPool, CachedTask, ObjectKey};
-use controllers::queue::QueuePosition;
-use manifests::kinds::{Preemption, QueuePolicy, Scheduler};
-use manifests::resources::Resources;
+use stoa_controllers::core::ControllerCore;
+use stoa_controllers::model::{CachedFramework, CachedPool, CachedTask, ObjectKey};
+use stoa_controllers::queue::QueuePosition;
+use stoa_manifests::kinds::{Preemption, QueuePolicy, Scheduler};
+use stoa_manifests::resources::Resources;
 
 use super::is_in_subtree;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::lifecycle::TaskState;
+use stoa_manifests::lifecycle::TaskState;
 use serde_json::Value;
 
 use super::{ElasticHistory, HistoryResult};

@@ -6,8 +6,8 @@ mod provisioners;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use controllers::model::ObjectKey;
-use provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
+use stoa_controllers::model::ObjectKey;
+use stoa_provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
 use serde_json::Value;
 
 use super::{HistoryResult, REPLACE_MS};

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use controllers::event::Event;
-use controllers::model::ObjectKey;
-use controllers::time::UnixMillis;
-use manifests::lifecycle::SPEC_CHANGED;
+use stoa_controllers::event::Event;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::time::UnixMillis;
+use stoa_manifests::lifecycle::SPEC_CHANGED;
 use serde_json::{Value, json};
 
 use crate::allocator::ControllerSimulation;
@@ -359,7 +359,7 @@ impl PromiseCluster {
                 job.run_s
                     .map(|run_s| (key.clone(), (self.now_s + run_s, false))),
             );
-            let now = controllers::txn::format_micro_time(self.sim.now_ms());
+            let now = stoa_controllers::txn::format_micro_time(self.sim.now_ms());
             return Some(json!({ "state": "Running", "startedAt": now }));
         }
         if end == Some((self.now_s, true)) {

@@ -19,7 +19,7 @@ mod scheduler;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controllers::event::Event;
+use stoa_controllers::event::Event;
 use serde_json::{Value, json};
 
 use super::PromiseCheck;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::lifecycle::SPEC_CHANGED;
+use stoa_manifests::lifecycle::SPEC_CHANGED;
 use serde_json::{Value, json};
 
 use super::cluster::{PromiseCluster, PromiseResult, ensure};

@@ -1,6 +1,6 @@
 //! The requests that a property sends to the API server. All objects are in one namespace.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::Value;
 
 use super::cluster::{PromiseCluster, PromiseResult};

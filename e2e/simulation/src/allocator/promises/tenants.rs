@@ -9,9 +9,9 @@
 mod agents;
 mod extreme;
 
-use controllers::model::ObjectKey;
-use controllers::txn;
-use manifests::kinds::pool::POOLS_ANNOTATION;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
 
 use self::agents::TenantAgents;

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use apiserver::MemoryApiServer;
-use client::FailureStatus;
-use controllers::effect::{BatchResponse, WriteRejection};
-use controllers::model::ObjectKey;
-use controllers::object_cache::RESOURCE_TYPES;
+use stoa_apiserver::MemoryApiServer;
+use stoa_client::FailureStatus;
+use stoa_controllers::effect::{BatchResponse, WriteRejection};
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::object_cache::RESOURCE_TYPES;
 use jiff::{SignedDuration, Timestamp};
-use manifests::accept::LaunchVerdict;
-use manifests::bundle::TransactionVerb::{self, Create, Delete, Patch, Update};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget};
-use objects::user::{MASTERS, User};
+use stoa_manifests::accept::LaunchVerdict;
+use stoa_manifests::bundle::TransactionVerb::{self, Create, Delete, Patch, Update};
+use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget};
+use stoa_objects::user::{MASTERS, User};
 use serde_json::{Value, json};
-use simulator::server::{WatchedObjects, key_of, rejection};
-use store::KeyChange;
+use stoa_simulator::server::{WatchedObjects, key_of, rejection};
+use stoa_store::KeyChange;
 
 use crate::server::{LaunchReviewFn, StoredChange, definitions, failure_status};
 use crate::transport::timestamp;

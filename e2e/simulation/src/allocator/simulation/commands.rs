@@ -1,15 +1,15 @@
 //! Executes scenario commands: object writes, task reports, replies to offers and heartbeats.
 
-use client::FailureStatus;
-use controllers::core::ScoreScope;
-use controllers::event::Event;
-use controllers::model::ObjectKey;
-use manifests::accept::PlacementScores;
-use manifests::bundle::TransactionOperation;
-use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
-use manifests::wire::{HeartbeatAge, HeartbeatAges};
+use stoa_client::FailureStatus;
+use stoa_controllers::core::ScoreScope;
+use stoa_controllers::event::Event;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::accept::PlacementScores;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde_json::{Value, json};
-use simulator::scheduler::SchedulerServer;
+use stoa_simulator::scheduler::SchedulerServer;
 
 use super::ControllerSimulation;
 use crate::allocator::audit::ResourceClaim;
@@ -42,7 +42,7 @@ impl ControllerSimulation {
                 let mut status = json!({ "status": { "state": state } });
                 if *state == TaskState::Running {
                     status["status"]["startedAt"] =
-                        controllers::txn::format_micro_time(self.now_ms).into();
+                        stoa_controllers::txn::format_micro_time(self.now_ms).into();
                 }
                 if *state == TaskState::Killed {
                     // Report the reason as an agent would: either the kill was requested, or the

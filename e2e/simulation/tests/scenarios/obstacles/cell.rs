@@ -5,11 +5,11 @@
 
 use std::error::Error;
 
-use client::FailureStatus;
-use controllers::model::ObjectKey;
-use manifests::accept::RefusalCause;
+use stoa_client::FailureStatus;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::accept::RefusalCause;
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario, resources};
+use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario, resources};
 
 use super::ObstacleRow;
 use LaunchWay::{Binding, Builtin, Choice, Mesos, NewTask, NodeName, PendingTask};

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bzip2::write::BzEncoder;
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder};
-use runtime::disk_space::DiskThreshold;
+use stoa_runtime::disk_space::DiskThreshold;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{Builder, EntryType, Header};
 
@@ -46,7 +46,7 @@ impl UnpackFixture {
         let stop = CancellationToken::new();
         let target = Extractor::new(&sandbox, &dir, &budget, &stop);
         let unpacked = target.unpack(ArchiveFormat::from_file_name(name).unwrap(), &file, name);
-        unpacked.err().map(|error| client::error_chain(&error))
+        unpacked.err().map(|error| stoa_client::error_chain(&error))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The supervisor's end of the pipe to an attached `stoa run` (`client::pipe`). The agent relays the
+//! The supervisor's end of the pipe to an attached `stoa run` (`stoa_client::pipe`). The agent relays the
 //! client's messages to a socket in the run's directory.
 //!
 //! A run does not wait for its client after the command has exited. The supervisor saves the
@@ -12,9 +12,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::pipe::{MESSAGE_BYTES_MAX, PipeMessage, SendWindow};
-use manifests::duration::Span;
-use manifests::kinds::Attach;
+use stoa_client::pipe::{MESSAGE_BYTES_MAX, PipeMessage, SendWindow};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Attach;
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with, recv, send};

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 
-use manifests::codec;
+use stoa_manifests::codec;
 use rustix::fs::FlockOperation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use manifests::resources::{MEM, PIDS, Resources};
+use stoa_manifests::resources::{MEM, PIDS, Resources};
 
 use super::namespace::read_number;
 use super::oom_watch::watch_ooms;
@@ -215,7 +215,7 @@ pub fn host_pids_max() -> u64 {
 mod tests {
     use std::fs;
 
-    use manifests::resources::ResourceList;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use client::edge::dialler::{self, DialledStream};
+use stoa_client::edge::dialler::{self, DialledStream};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 

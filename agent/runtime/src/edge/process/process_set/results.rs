@@ -6,7 +6,7 @@ mod sandbox;
 use std::io;
 use std::path::Path;
 
-use manifests::kinds::Volume;
+use stoa_manifests::kinds::Volume;
 use rustix::fs::{Mode, OFlags, open, syncfs};
 use rustix::io::Errno;
 

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 
-use manifests::kinds::submission::{Script, TimeLimitSignal};
+use stoa_manifests::kinds::submission::{Script, TimeLimitSignal};
 use rustix::fs::OFlags;
 use rustix::process::{Pid, kill_process};
 
@@ -114,7 +114,7 @@ impl SupervisedScript {
             .next()
             .unwrap_or_default();
         let fail = |message: &str| ScriptRequest::Fail(message.to_owned());
-        self.request = Some(match manifests::codec::from_slice(line) {
+        self.request = Some(match stoa_manifests::codec::from_slice(line) {
             Ok(ScriptRequest::Requeue) if !self.may_requeue => {
                 fail("scontrol requeue: the script has #SBATCH --no-requeue")
             }

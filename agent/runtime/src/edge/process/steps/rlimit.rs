@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
-use manifests::kinds::{MesosRlimit, MesosRlimitResource};
+use stoa_manifests::kinds::{MesosRlimit, MesosRlimitResource};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The soft limit of the stack under containerd.

@@ -1,8 +1,8 @@
 //! Tests of the copy in temporary directories.
 
-use runtime::edge::files::journal::JournalWriter;
-use runtime::pilot::IndexRunId;
-use runtime::{ExitCause, RunExit, RunSpec};
+use stoa_runtime::edge::files::journal::JournalWriter;
+use stoa_runtime::pilot::IndexRunId;
+use stoa_runtime::{ExitCause, RunExit, RunSpec};
 
 use super::*;
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use runtime::edge::files::data_extents;
+use stoa_runtime::edge::files::data_extents;
 
 use super::{WORK_DIR, allocation, check_exit};
 use crate::edge::volume::empty_dir::PATH;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, future, io};
 
 use kube::client::Body;
-use runtime::disk_space::DiskThreshold;
+use stoa_runtime::disk_space::DiskThreshold;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use apiserver::{Options, Service};
+use stoa_apiserver::{Options, Service};
 use kube::api::PostParams;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

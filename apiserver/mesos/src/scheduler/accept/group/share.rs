@@ -4,8 +4,8 @@
 use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::VolumeMount;
-use manifests::kinds::{AcceptedTask, SandboxVolume, TaskSpec, Volume};
-use mesos::message::TaskInfo;
+use stoa_manifests::kinds::{AcceptedTask, SandboxVolume, TaskSpec, Volume};
+use stoa_mesos_types::message::TaskInfo;
 
 /// Gives a task what a nested container inherits in Mesos: its executor's network unless it names
 /// one, and its executor's mounts unless it has an image.

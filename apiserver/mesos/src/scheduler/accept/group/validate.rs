@@ -1,7 +1,7 @@
 //! The rules for a task group as a whole, from `group::validate` in Mesos's
 //! `src/master/validation.cpp`.
 
-use mesos::message::{ExecutorInfo, TaskInfo};
+use stoa_mesos_types::message::{ExecutorInfo, TaskInfo};
 
 use crate::scheduler::accept::is_same_executor;
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use mesos::message::FrameworkInfo;
+use stoa_mesos_types::message::FrameworkInfo;
 use serde_json::json;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! The claims on one host name or port number, in the order in which they were made. A claim is
 //! granted if no earlier one conflicts with it, so removing a claim never takes a name away.
 
-use manifests::wire::SharedName;
+use stoa_manifests::wire::SharedName;
 use serde::{Deserialize, Serialize};
 
 /// A claim that must wait is not queued behind this many others, so that rivals cannot make the
@@ -86,7 +86,7 @@ impl NameClaimQueue {
 
 #[cfg(test)]
 mod tests {
-    use manifests::wire::SharedPort;
+    use stoa_manifests::wire::SharedPort;
 
     use super::*;
 

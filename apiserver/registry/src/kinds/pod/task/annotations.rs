@@ -2,14 +2,14 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::duration::Span;
-use manifests::kinds::gpu::GpuSelector;
-use manifests::kinds::submission::Submission;
-use manifests::kinds::{MesosRlimit, PodGang, PodSettings, Uri};
-use manifests::workload::{
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::gpu::GpuSelector;
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::{MesosRlimit, PodGang, PodSettings, Uri};
+use stoa_manifests::workload::{
     COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY, PEERS_ANNOTATION,
 };
-use manifests::{codec, names, validate};
+use stoa_manifests::{codec, names, validate};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ pub(crate) struct PodAnnotations {
 }
 
 impl PodAnnotations {
-    pub(crate) const POOL: &str = manifests::accept::POOL_ANNOTATION;
+    pub(crate) const POOL: &str = stoa_manifests::accept::POOL_ANNOTATION;
     pub(crate) const BID: &str = "stoa.dev/bid";
     pub(crate) const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
     pub(crate) const REVOCABLE: &str = "stoa.dev/revocable";
@@ -173,7 +173,7 @@ fn parse_bool(text: &str) -> Result<bool, &'static str> {
 /// Parses URLs that are separated by white space, or a Task's `uris` as JSON.
 fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
     // Validation checks the size of annotations only later.
-    if text.len() > objects::metadata::ANNOTATION_BYTES_MAX {
+    if text.len() > stoa_objects::metadata::ANNOTATION_BYTES_MAX {
         return Err("is too long".to_owned());
     }
     let uris: Value = if text.trim_start().starts_with('[') {

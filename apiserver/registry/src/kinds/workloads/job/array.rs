@@ -4,9 +4,9 @@
 use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::kinds::{PodGang, PodSettings};
-use manifests::validate::container::is_confining_label;
-use manifests::workload::{
+use stoa_manifests::kinds::{PodGang, PodSettings};
+use stoa_manifests::validate::container::is_confining_label;
+use stoa_manifests::workload::{
     ARRAY_MANAGER, COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY,
     PEERS_ANNOTATION,
 };

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::workload::{
+use stoa_manifests::workload::{
     IndexParentState, IndexSet, JobCancellation, RERUN_ANNOTATION, RERUN_INDEXES_ANNOTATION,
     is_array, job_has_peers, rerun_indexes,
 };

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
-use manifests::csi::{self, RESIZE_PENDING};
-use manifests::storage;
+use stoa_manifests::csi::{self, RESIZE_PENDING};
+use stoa_manifests::storage;
 
 use super::super::claim::{claim_key, persistent_volume_key};
 use super::super::{put, read};

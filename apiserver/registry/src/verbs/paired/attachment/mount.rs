@@ -9,14 +9,14 @@ use k8s_openapi::api::storage::v1::{
     VolumeAttachmentStatus,
 };
 use kube::ResourceExt;
-use manifests::csi::{
+use stoa_manifests::csi::{
     self, DETACH_FINALIZER, EXTERNAL_ATTACHER_ANNOTATION, NODE_ID_ANNOTATION, RESERVED_PREFIX,
     TASK_ATTRIBUTES, VOLUME_SPEC_ANNOTATION,
 };
-use manifests::kinds::{GROUP, Task, VolumeObject};
-use manifests::selector::matches_node;
-use manifests::wire::CsiVolumeAccess;
-use objects::keys;
+use stoa_manifests::kinds::{GROUP, Task, VolumeObject};
+use stoa_manifests::selector::matches_node;
+use stoa_manifests::wire::CsiVolumeAccess;
+use stoa_objects::keys;
 
 use super::super::claim::{persistent_volume_key, volume_key};
 use super::super::{new_metadata, read};

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::Task;
-use manifests::storage::{self, FILLING_UP};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::storage::{self, FILLING_UP};
 
 use super::super::claim::claim_key;
 use super::super::{put, read};

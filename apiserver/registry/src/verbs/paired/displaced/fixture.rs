@@ -1,12 +1,12 @@
 //! Test fixture: a namespace with a quota, and each way to start work in it.
 
 use jiff::SignedDuration;
-use manifests::kinds::run_history::RunHistory;
-use manifests::workload::{COMPLETION_INDEX_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL};
-use objects::body::BodyMediaType;
-use objects::managed::field_manager::FieldManager;
-use objects::user::{MASTERS, User};
-use objects::{keys, metadata};
+use stoa_manifests::kinds::run_history::RunHistory;
+use stoa_manifests::workload::{COMPLETION_INDEX_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL};
+use stoa_objects::body::BodyMediaType;
+use stoa_objects::managed::field_manager::FieldManager;
+use stoa_objects::user::{MASTERS, User};
+use stoa_objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use crate::admission::quota::displacement_plan::{DisplacementPlan, FullNamespaces};
@@ -87,7 +87,7 @@ impl HistoryFixture {
 
     /// Deletes an object as the collector of finished Pods does.
     pub(super) fn collect(&mut self, manager: &'static str, object: &Value) -> Result<(), String> {
-        let options = json!({manifests::wire::KEEP_ROWS: true});
+        let options = json!({stoa_manifests::wire::KEEP_ROWS: true});
         let options: Options = serde_json::from_value(options).unwrap();
         self.write(manager, WriteAction::Delete(options), object)
     }

@@ -1,6 +1,6 @@
 //! What gives way under a full quota, and what never does.
 
-use objects::keys;
+use stoa_objects::keys;
 use serde_json::json;
 
 use super::fixture::{APPLY, CONTROLLER, HistoryFixture, RUN, indexed_job, merged, pod, task};
@@ -50,7 +50,7 @@ fn a_run_that_is_needed_or_applied_stays() {
         ("Task", json!({"metadata": {"finalizers": ["a.example/b"]}})),
         (
             "Task",
-            json!({"metadata": {"annotations": {objects::metadata::LAST_APPLIED: "{}"}}}),
+            json!({"metadata": {"annotations": {stoa_objects::metadata::LAST_APPLIED: "{}"}}}),
         ),
         ("TaskGroup", dependant),
         ("Job", json!({"metadata": after})),
@@ -119,7 +119,7 @@ fn a_concurrent_change_of_the_victim_fails_the_commit() {
         )?;
         super::remove(&mut trial, context)?;
         let guards = trial.commit(0, 0)?.txn.guards;
-        assert!(guards.contains(&store::TxnGuard::Revision { key, revision }));
+        assert!(guards.contains(&stoa_store::TxnGuard::Revision { key, revision }));
         Ok(Vec::new())
     });
     planned.unwrap();

@@ -268,7 +268,7 @@ fn an_invalid_model_is_refused() {
         ),
     ] {
         let text = simulation(&format!("  frameworks: [{entries}]"));
-        let document = &manifests::decode::decode(text.as_bytes()).documents[0];
+        let document = &stoa_manifests::decode::decode(text.as_bytes()).documents[0];
         let problems = ReplayPlan::default().add(document).expect_err(entries);
         assert!(problems[0].message.contains(expected), "{problems:?}");
     }

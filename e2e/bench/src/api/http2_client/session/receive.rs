@@ -2,9 +2,9 @@
 
 use std::mem;
 
-use http2::block::{self, PartialHeaderBlock};
-use http2::flow::grow;
-use http2::frame::{self, Http2ErrorCode, Http2FrameHeader};
+use stoa_http2::block::{self, PartialHeaderBlock};
+use stoa_http2::flow::grow;
+use stoa_http2::frame::{self, Http2ErrorCode, Http2FrameHeader};
 
 use super::{CONNECTION_WINDOW, Event, HEADER_BLOCK_MAX, Http2ClientSession, STREAM_WINDOW};
 use crate::api::http2_client::frame_parser::ParsedItem;

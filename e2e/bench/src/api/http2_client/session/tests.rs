@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::Method;
-use http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
+use stoa_http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

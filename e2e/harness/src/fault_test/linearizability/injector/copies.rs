@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use apiserver::VoterCount;
+use stoa_apiserver::VoterCount;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
-use store::{Txn, TxnOp};
+use stoa_store::{Txn, TxnOp};
 
 use super::{FAULT_MS, FaultInjector};
 use crate::node::wire::NodeMember;

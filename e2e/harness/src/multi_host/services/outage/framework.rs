@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ::mesos::wire::MesosWireFormat;
+use stoa_mesos_types::wire::MesosWireFormat;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

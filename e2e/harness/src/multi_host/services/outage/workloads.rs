@@ -10,7 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use manifests::kinds::Task;
+use stoa_manifests::kinds::Task;
 use serde_json::json;
 
 use super::load_balancer::ApiLoadBalancer;

@@ -1,8 +1,8 @@
 //! Runs the provisioners: their watches, their commands and their requests.
 
-use controllers::model::ObjectKey;
-use manifests::codec;
-use provisioner::{HostStatus, LentHost, ProvisionAction, ProvisionEvent};
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::codec;
+use stoa_provisioner::{HostStatus, LentHost, ProvisionAction, ProvisionEvent};
 use serde_json::Value;
 
 use super::{SimulatedProvisioner, SimulatedSite, SimulatedStart, SiteHost};
@@ -205,7 +205,7 @@ impl SimulatedSite {
             _ if self.now_ms < self.lender_cut_until_ms => Err("no response".to_owned()),
             None => Ok(HostStatus::Gone),
             Some(None) => Ok(HostStatus::Running),
-            Some(Some(ms)) => format!("ending {}", controllers::txn::format_time(ms)).parse(),
+            Some(Some(ms)) => format!("ending {}", stoa_controllers::txn::format_time(ms)).parse(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Judges the active tasks by the rules that `generate.rs` writes, from the objects alone.
 
-use manifests::resources::Milli;
+use stoa_manifests::resources::Milli;
 use serde_json::Value;
 
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult, ensure};

@@ -1,6 +1,6 @@
 //! Order and placement between two kinds of workload.
 
-use controllers::txn;
+use stoa_controllers::txn;
 use serde_json::{Value, json};
 
 use super::PairKind;

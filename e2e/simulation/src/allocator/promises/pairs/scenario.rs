@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use controllers::event::Event;
+use stoa_controllers::event::Event;
 use serde_json::{Value, json};
 
 use super::scheduler::{DemandStyle, OFFER_TIMEOUT_S, REFUSE_S, SimScheduler};

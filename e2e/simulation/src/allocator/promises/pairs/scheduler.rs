@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use controllers::txn;
-use manifests::accept::RefusalCause;
-use manifests::resources::Resources;
+use stoa_controllers::txn;
+use stoa_manifests::accept::RefusalCause;
+use stoa_manifests::resources::Resources;
 use serde_json::{Value, json};
 
 use super::PairKind;

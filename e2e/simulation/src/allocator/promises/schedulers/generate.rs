@@ -1,7 +1,7 @@
 //! What the promises to schedulers draw, and the objects that it becomes.
 
 use serde_json::{Value, json};
-use simulator::scheduler::UnusedOffers;
+use stoa_simulator::scheduler::UnusedOffers;
 
 use super::library::{self, LibraryScheduler, SchedulerDeath};
 use super::mesos::{self, MesosScheduler};

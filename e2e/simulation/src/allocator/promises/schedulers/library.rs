@@ -1,10 +1,10 @@
 //! `LibraryScheduler`: the instances of a scheduler on the library, with their Lease and their deaths.
 
-use client::ListWatchUpdate;
-use controllers::model::ObjectKey;
-use manifests::kinds::framework::ReleaseReason;
+use stoa_client::ListWatchUpdate;
+use stoa_controllers::model::ObjectKey;
+use stoa_manifests::kinds::framework::ReleaseReason;
 use serde_json::Value;
-use simulator::scheduler::{
+use stoa_simulator::scheduler::{
     LEASE_DURATION_S, SchedulerServer, SimulatedScheduler, UnusedOffers, scheduler_lease,
 };
 

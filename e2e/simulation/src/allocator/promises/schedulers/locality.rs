@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::json;
-use simulator::scheduler::SimulatedScheduler;
+use stoa_simulator::scheduler::SimulatedScheduler;
 use stoa_framework::{AcceptRefusal, FrameworkScheduler, ResourceExt, Round};
 
 use super::generate::{AgentSet, IdleNeighbour};

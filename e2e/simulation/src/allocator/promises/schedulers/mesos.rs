@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use controllers::model::ObjectKey;
-use controllers::txn;
-use manifests::codec;
-use mesos_master::{AcceptFailure, AcceptSubmission};
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
+use stoa_manifests::codec;
+use stoa_mesos_master::{AcceptFailure, AcceptSubmission};
 use serde_json::{Value, json};
-use simulator::scheduler::SchedulerServer;
+use stoa_simulator::scheduler::SchedulerServer;
 
 use super::world::TaskBacklog;
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult};

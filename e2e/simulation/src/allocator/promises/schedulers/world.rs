@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::ListWatchUpdate;
-use controllers::event::Event;
-use controllers::txn;
-use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use stoa_client::ListWatchUpdate;
+use stoa_controllers::event::Event;
+use stoa_controllers::txn;
+use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
 use super::library::LibraryScheduler;

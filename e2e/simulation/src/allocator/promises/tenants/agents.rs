@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use controllers::event::Event;
-use controllers::model::ObjectKey;
-use controllers::txn;
-use manifests::codec;
-use manifests::kinds::Task;
-use manifests::lifecycle::{self, KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use stoa_controllers::event::Event;
+use stoa_controllers::model::ObjectKey;
+use stoa_controllers::txn;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::{self, KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult};

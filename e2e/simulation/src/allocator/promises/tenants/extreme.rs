@@ -1,7 +1,7 @@
 //! The requests of the extreme tenant. It uses what the role `admin` allows in its namespace. The server
 //! refuses some of them.
 
-use controllers::model::ObjectKey;
+use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
 
 use super::{AGENT_CPUS, EXTREME, TenantScenario};

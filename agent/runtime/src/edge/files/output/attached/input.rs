@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind, PipeReader, PipeWriter, Write};
 use std::os::fd::OwnedFd;
 
-use client::pipe::{CHUNK_BYTES, PipeChunk, WINDOW_BYTES};
+use stoa_client::pipe::{CHUNK_BYTES, PipeChunk, WINDOW_BYTES};
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::{ioctl_fionbio, ioctl_fionread};
 

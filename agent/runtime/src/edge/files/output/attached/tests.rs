@@ -2,8 +2,8 @@
 
 use std::io::Read;
 
-use client::channel::{STDIN, STDOUT};
-use client::pipe::{CHUNK_BYTES, PipeChunk};
+use stoa_client::channel::{STDIN, STDOUT};
+use stoa_client::pipe::{CHUNK_BYTES, PipeChunk};
 use tempfile::TempDir;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Dependants whose parents are created, end and are deleted in any order.
 
-use manifests::dependency::RequiredEnd;
+use stoa_manifests::dependency::RequiredEnd;
 use serde_json::{Value, json};
 
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult, ensure};

@@ -1,6 +1,6 @@
 //! Reservations with a start, among two kinds of workload.
 
-use controllers::txn;
+use stoa_controllers::txn;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
