@@ -1,8 +1,8 @@
 //! The usage of Pods in the kubelet's formats: `/metrics/cadvisor`, `/metrics/resource` and `/stats/summary`.
 
 use jiff::Timestamp;
-use stoa_manifests::wire::ResourceUsageSample;
 use serde_json::{Value, json};
+use stoa_manifests::wire::ResourceUsageSample;
 
 use crate::metrics_page::{MetricLabel, MetricsPage};
 

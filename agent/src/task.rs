@@ -21,7 +21,7 @@ pub use observed::ObservedTask;
 pub use recover::recover;
 pub use run::{RunEvent, RunState};
 pub use run_entry::{ReportResponse, StatusReport};
-pub use stoa_runtime::{ExitCause, LogRotation, RunExit, RunId, Started, container_spec};
 pub use status::RunNote;
+pub use stoa_runtime::{ExitCause, LogRotation, RunExit, RunId, Started, container_spec};
 pub use task_manager::{Effect, Event, TaskManager, TaskManagerSettings};
 pub(crate) use task_manager::{LAUNCHES_MAX, RunFailure};

@@ -18,8 +18,8 @@ pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 
-use stoa_image::login::PullSecret;
 use k8s_openapi::api::core::v1::Container;
+use stoa_image::login::PullSecret;
 use stoa_manifests::kinds::Volume;
 use stoa_manifests::references::TaskReferences;
 use stoa_runtime::container_spec::RunContainers;

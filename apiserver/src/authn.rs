@@ -24,11 +24,11 @@ pub mod session;
 
 use std::collections::BTreeMap;
 
+use aws_lc_rs::hmac;
 use bytes::Bytes;
 use stoa_client::clock::format_time;
 use stoa_manifests::token::{JoinRole, JoinToken};
 use stoa_objects::user::{JOINERS, User};
-use ring::hmac;
 
 use crate::pki::ClusterCa;
 

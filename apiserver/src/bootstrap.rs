@@ -8,6 +8,8 @@ pub(crate) mod roles;
 mod storage;
 
 use jiff::Timestamp;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
 use stoa_manifests::bundle::Transaction;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
@@ -22,8 +24,6 @@ use stoa_registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 use stoa_registry::rbac::GROUP;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::{data_version, migrations};
-use serde_json::value::{RawValue, to_raw_value};
-use serde_json::{Value, json};
 
 use crate::call::{Annotations, TransactionCall};
 use crate::leader_api::LeaderApi;

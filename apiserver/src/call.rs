@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_objects::body::RawBody;
 use stoa_objects::object::ResponseObject;
 use stoa_objects::params::Params;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::user::User;
 use stoa_registry::read::ListPage;
-use serde_json::Value;
 
 /// The verb of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

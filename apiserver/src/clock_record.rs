@@ -6,9 +6,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use serde::{Deserialize, Serialize};
 use stoa_client::clock::format_time;
 use stoa_objects::status::StatusError;
-use serde::{Deserialize, Serialize};
 
 /// The file in the data directory that holds the record.
 pub(crate) const FILE_NAME: &str = "clock.json";

@@ -8,8 +8,9 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 
-use stoa_health::conditions;
 use jiff::Timestamp;
+use serde::Deserialize;
+use stoa_health::conditions;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::dependency::DependencyState;
@@ -17,7 +18,6 @@ use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::agent::DISK_PRESSURE;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_objects::keys::ObjectKeyParts;
-use serde::Deserialize;
 
 /// Maximum number of label values per metric. Stoa has about forty causes and reasons; Mesos
 /// frameworks add their own.

@@ -47,6 +47,7 @@ pub(crate) mod unstored;
 use std::sync::Arc;
 use std::time::Duration;
 
+use results::CommittedResult;
 use stoa_manifests::bundle::Transaction;
 use stoa_objects::derived::Derived;
 use stoa_objects::keys;
@@ -63,7 +64,6 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::vault::Vault;
 use stoa_registry::verbs::{self, scale, transaction};
 use stoa_registry::write::{WriteContext, check_read_owner};
-use results::CommittedResult;
 use stoa_store::{ReplicatedStore, StoreView};
 use write::WriteRequest;
 
@@ -344,8 +344,9 @@ impl ApiEngine {
             ..WriteRequest::from_transaction(&call)
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-            staged.may_omit_managed_fields =
-                call.params.flag(stoa_client::transaction::OMIT_MANAGED_FIELDS);
+            staged.may_omit_managed_fields = call
+                .params
+                .flag(stoa_client::transaction::OMIT_MANAGED_FIELDS);
             transaction::run(staged, &parsed, context)
         };
         let committed = self.write(&request, &plan).await?;

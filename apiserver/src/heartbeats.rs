@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::wire::{
     HeartbeatAge, HeartbeatAges, HeartbeatSerial, HolderActivity, RoutingProgress,
 };
-use serde::{Deserialize, Serialize};
 
 /// Maximum number of agents in the table. Each needs a certificate, so no real cluster has this
 /// many.

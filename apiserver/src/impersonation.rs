@@ -4,12 +4,12 @@
 use std::fmt;
 
 use http::HeaderMap;
+use serde::{Deserialize, Serialize};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{
     ANONYMOUS, AUTHENTICATED, RequestAttributes, SERVICE_ACCOUNTS, UNAUTHENTICATED, User,
 };
 use stoa_registry::rbac::as_service_account;
-use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "impersonate-";
 const EXTRA: &str = "impersonate-extra-";

@@ -107,10 +107,10 @@ pub use members::{ListedSplit, SplitDecision};
 pub use memory_server::{MemoryApiServer, MemoryRestoreWrite};
 pub use migrations::directory::{DataVersionError, check_data_dir};
 pub use reconcilers::MemoryReconcilers;
-pub use stoa_registry::apply_order;
-pub use stoa_registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};
 pub use service::{
     ApiLimits, AuditOptions, ConsoleOptions, Handle, Options, ServerBootstrap, ServerLeadership,
     ServerRunError, ServerStartError, Service, default_pod_network,
 };
+pub use stoa_registry::apply_order;
+pub use stoa_registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};
 pub use stoa_store::{KeyChange, SplitSide};

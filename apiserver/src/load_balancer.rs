@@ -2,9 +2,9 @@
 //! which join later know it too.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_objects::keys;
-use serde::{Deserialize, Serialize};
 use stoa_store::{ReplicatedStore, TxnOp};
 
 /// Where clients, agents and Pods reach any of the servers.

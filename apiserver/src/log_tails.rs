@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use bytes::Bytes;
+use jiff::{SignedDuration, Timestamp};
 use stoa_client::channel::STDOUT;
 use stoa_client::pipe::{PipeChunk, PipeMessage};
-use jiff::{SignedDuration, Timestamp};
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::wire::{ContainerLogTail, IndexLogHeader, LogTail};
 use stoa_manifests::workload::IndexSet;

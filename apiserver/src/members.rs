@@ -2,9 +2,9 @@
 
 pub(crate) mod quorum;
 
-use stoa_objects::status::{GroupResource, StatusError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use stoa_objects::status::{GroupResource, StatusError};
 use stoa_store::{RaftMember, RaftRole, SplitSide, UndecidedSplit};
 
 const BEHIND: &str = "Behind";

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_manifests::accept::{LaunchReview, LaunchVerdict};
 use stoa_manifests::bundle::Transaction;
 use stoa_manifests::wire::AgentInventory;
@@ -28,7 +29,6 @@ use stoa_registry::verbs::inventory::{self, restore};
 use stoa_registry::verbs::transaction;
 use stoa_registry::write::WriteContext;
 use stoa_registry::{data_version, migrations};
-use serde_json::Value;
 use stoa_store::{KeyChange, MemoryStore, StoreView, Txn, TxnOp, TxnOutcome};
 
 use crate::engine::commit::epoch_ended;

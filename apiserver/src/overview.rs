@@ -8,8 +8,8 @@ pub(crate) mod tasks;
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::lifecycle::TaskState;
 use serde::Serialize;
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::members::ReplicaLag;
 use agents::AgentChanges;

@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use serde_json::Value;
 use stoa_objects::body::{BodyMediaType, RawBody};
 use stoa_objects::keys::{self, ObjectKeyParts};
 use stoa_objects::metadata;
@@ -53,7 +54,6 @@ use stoa_objects::user::User;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs;
 use stoa_registry::write::WriteContext;
-use serde_json::Value;
 use stoa_store::{HistoryRecord, StoreView};
 
 use crate::authn::issuer::Issuer;

@@ -1,11 +1,11 @@
 //! Encodes responses as JSON. Stored text is copied, never parsed. Also formats durations for tables.
 
 use bytes::Bytes;
+use serde_json::{Map, Value, json};
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::order;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_registry::read::ListPage;
-use serde_json::{Map, Value, json};
 use stoa_store::KvItem;
 
 /// Encodes one object as JSON, with a trailing newline like Go's encoder.

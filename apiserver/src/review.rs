@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::{RequestAttributes, User};
 use stoa_objects::{body, metadata};
 use stoa_registry::authorize::Authorizer;
 use stoa_registry::rbac::PolicyRule;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
 
 /// An access review, and the authorizer that evaluates it.
 #[derive(Debug)]

@@ -170,9 +170,9 @@ fn text(item: &KvItem) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
     use stoa_registry::staged_txn::StagedTxn;
     use stoa_registry::write::WriteContext;
-    use serde_json::{Value, json};
 
     use super::*;
     use crate::ambient;

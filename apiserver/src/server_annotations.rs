@@ -4,13 +4,13 @@
 //! They are stored in the object so that they change in one transaction with it, and reach its watchers in
 //! order. Each is computed again after a write that lacks it.
 
+use serde_json::Value;
 use stoa_manifests::wire::{
     CLASS_ALIAS_ANNOTATION, DESIRED_CUSTOM_REPLICAS, DESIRED_REPLICAS, WAITS_FOR_ANNOTATION,
 };
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_registry::plugins::login::ISSUED_AT;
-use serde_json::Value;
 use stoa_store::KvItem;
 
 /// The keys that a response leaves out. By default there are none.

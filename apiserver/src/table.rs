@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Map, Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::jsonpath::JsonPathExpr;
@@ -13,7 +14,6 @@ use stoa_registry::admission::quota::QuotaFields;
 use stoa_registry::duration::human_duration;
 use stoa_registry::kinds::storage::class;
 use stoa_registry::kinds::{self, AgeFormatter};
-use serde_json::{Map, Value, json};
 
 use crate::render;
 

@@ -8,13 +8,13 @@ mod order;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_objects::object;
 use stoa_objects::params::Params;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::selector::Selector;
 use stoa_objects::status::StatusError;
 use stoa_registry::{duration, kinds};
-use serde_json::{Value, json};
 use stoa_store::{KvItem, Revision};
 
 use crate::table;

@@ -309,7 +309,9 @@ fn options(args: Args) -> CliResult<stoa_agent::Options> {
         CliError::new("cannot determine the path of the stoa executable").with_cause(e)
     })?;
     validate_reservations(&args.reserve, args.resources.as_ref())?;
-    let name = args.name.or_else(|| stoa_agent::joined_name(&args.data_dir));
+    let name = args
+        .name
+        .or_else(|| stoa_agent::joined_name(&args.data_dir));
     let name = name.map_or_else(host_name, Ok)?;
     let (ingress, dns) = args.traffic.into_configs()?;
     let optional = |flag, text: Option<String>| text.map(|text| resolve_address(flag, &text));

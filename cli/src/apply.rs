@@ -23,11 +23,11 @@ mod single;
 
 mod server;
 
+use serde_json::Value;
 use stoa_apiserver::apply_order::{self, ApplyObject, ApplyResource};
 use stoa_manifests::kinds::API_VERSION;
 use stoa_objects::registry::builtin::admission;
 use stoa_objects::strategic::three_way;
-use serde_json::Value;
 
 use self::rejection::TransactionFailure;
 use crate::cluster::ClusterConnection;

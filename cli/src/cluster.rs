@@ -7,19 +7,19 @@ mod retry_after;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::BodyExt;
+use kube::client::Body;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_client::clock::{Validity, explain_validity_error};
 use stoa_client::edge::exchange;
 use stoa_client::edge::failover::{self, ServerEndpoint};
 use stoa_client::proxy::Proxy;
 use stoa_client::{ApiRequestError, FailureStatus};
-use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
-use http::{HeaderValue, Method, Request, Response};
-use http_body_util::BodyExt;
-use kube::client::Body;
 use stoa_manifests::codec;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 pub(crate) use stoa_why::url::{path_segment, with_query};
 
 use crate::exit::{CliError, CliExitCode, CliResult};

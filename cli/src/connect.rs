@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use http::Uri;
+use kube::config::KubeConfigOptions;
 use stoa_client::edge::failover::ServerEndpoint;
 use stoa_client::edge::proxy::from_env;
 use stoa_client::proxy::Proxy;
-use http::Uri;
-use kube::config::KubeConfigOptions;
 use stoa_manifests::duration::{Span, SpanError};
 use tokio::net::TcpStream;
 

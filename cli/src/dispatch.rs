@@ -100,7 +100,7 @@ fn match_words(command: &mut Command, words: &mut [OsString]) -> CliResult<ArgMa
 
 fn run(cli: Cli) -> CliResult {
     // Use ring as the only rustls provider, whatever else is linked.
-    if rustls::crypto::ring::default_provider()
+    if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .is_err()
     {

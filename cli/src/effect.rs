@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{TaskState, is_outdated, process_at_bind, should_retry};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 /// Whether a write was real or a dry run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,10 +16,12 @@ use stoa_why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 use stoa_why::{UnmetDependency, explain};
 
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::{RestartPolicy, Task, TaskGroup, TaskGroupStatus, TaskStatus};
-use stoa_manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, terminal_conditions};
-use serde_json::Value;
+use stoa_manifests::lifecycle::{
+    TaskState, is_outdated, is_success, should_retry, terminal_conditions,
+};
 
 /// The time passed to `should_retry` affects only when a retry happens, not whether it does.
 const ANY_TIME: u64 = 0;

@@ -2,11 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use stoa_client::edge::list_watch::{ListWatchSource, WatchEventStream};
-use stoa_client::list_watch::{Event, ListedPage};
-use stoa_client::{ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource};
 use futures::StreamExt;
 use serde_json::Value;
+use stoa_client::edge::list_watch::{ListWatchSource, WatchEventStream};
+use stoa_client::list_watch::{Event, ListedPage};
+use stoa_client::{
+    ApiRequestError, Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource,
+};
 
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::CliResult;

@@ -4,9 +4,9 @@
 //! from it. A missing or malformed field is empty: a manifest has not been validated yet.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use stoa_manifests::codec::{self, or_default};
 use serde::Deserialize;
 use serde_json::Value;
+use stoa_manifests::codec::{self, or_default};
 
 /// The type and identity of an object.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use stoa_malloc::HeapMode;
 use rustix::time::{ClockId, clock_gettime};
+use stoa_malloc::HeapMode;
 
 /// Delay before the first release. By then the process has registered and started its watches.
 const FIRST_RELEASE_DELAY: Duration = Duration::from_secs(3);

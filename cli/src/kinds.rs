@@ -5,8 +5,8 @@ mod discovery;
 
 use std::collections::BTreeSet;
 
-use stoa_manifests::kinds::definitions;
 use serde_json::Value;
+use stoa_manifests::kinds::definitions;
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::exit::{CliError, CliResult};

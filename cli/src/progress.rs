@@ -18,11 +18,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Service;
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_why::workload::{WorkloadPhase, WorkloadView};
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{Interval, MissedTickBehavior, interval};
-use stoa_why::workload::{WorkloadPhase, WorkloadView};
 
 use crate::ambient::now_ms;
 use crate::cluster::ClusterConnection;

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use stoa_client::ApiRequestError;
-use stoa_client::pipe::{FRAMED_MEDIA_TYPE, PipeMessage, take_frame};
 use futures::StreamExt;
 use http::Response;
 use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt;
 use kube::client::Body;
+use stoa_client::ApiRequestError;
+use stoa_client::pipe::{FRAMED_MEDIA_TYPE, PipeMessage, take_frame};
 use tokio::time::sleep;
 
 use crate::cluster::ClusterConnection;

@@ -11,8 +11,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 use serde_json::Value;
+use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, ObjectIdentity};
@@ -198,7 +198,8 @@ impl LoadedManifests {
         for problem in &self.problems {
             output::note(problem);
         }
-        (!self.problems.is_empty()).then(|| stoa_why::explain::count(self.problems.len(), "problem"))
+        (!self.problems.is_empty())
+            .then(|| stoa_why::explain::count(self.problems.len(), "problem"))
     }
 
     fn add_source(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use stoa_objects::metadata::LAST_APPLIED;
 use serde_json::Value;
 use similar::TextDiff;
+use stoa_objects::metadata::LAST_APPLIED;
 
 /// The search for the shortest diff is quadratic at worst. After this time the diff is still correct,
 /// but may be longer than necessary.

@@ -44,11 +44,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stoa_apiserver::pki::ClusterCa;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
+use stoa_apiserver::pki::ClusterCa;
+use stoa_why::explain::count;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use stoa_why::explain::count;
 
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::command::console;

@@ -8,12 +8,12 @@ mod success;
 
 mod timeout;
 
+use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::dependency::{WorkKind, WorkRef};
-use serde_json::Value;
-use tokio::time::Instant;
 use stoa_why::UnmetDependency;
 use stoa_why::explain::deletion::{blockers, unreachable_agent};
+use tokio::time::Instant;
 
 use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::exit::{CliError, CliExitCode, CliResult};

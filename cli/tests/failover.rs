@@ -1,15 +1,15 @@
 //! Stoa's main job on real processes: a framework accepts an offer of reserved resources, and its
 //! task finishes although the leader is killed.
 
+use kube::api::ListParams;
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
 use stoa_harness::cluster::READY_TIMEOUT as TIMEOUT;
 use stoa_harness::{
     ClusterConfig, TestCluster, TestError, TestResult, connect, host, members, objects, wait,
 };
-use kube::api::ListParams;
-use kube::{Api, Client, ResourceExt};
 use stoa_manifests::kinds::Offer;
 use stoa_manifests::lifecycle::TaskState::{Finished, Running};
-use serde_json::json;
 
 /// The reservation takes all CPUs of the agent.
 const TEAM: &str = r#"

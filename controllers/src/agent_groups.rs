@@ -28,11 +28,11 @@ mod template;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use serde_json::json;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::kinds::agent_group::HOST_FINALIZER;
-use serde_json::json;
 
 use self::ending_replicas::EndingReplicas;
 use self::group::{CachedAgentGroup, GroupState, GroupView};

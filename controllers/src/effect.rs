@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_client::FailureStatus;
 use stoa_client::transaction::WrittenObject;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::codec;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::group::MEMBER_SUBRESOURCE;
-use serde_json::Value;
 
 use crate::model::CachedTask;
 use crate::model::{ObjectKey, ObjectName, ObjectRef, OwnerRef};

@@ -9,8 +9,8 @@ mod booked;
 
 use std::sync::Arc;
 
-use stoa_manifests::bundle::TransactionOperation;
 use serde_json::json;
+use stoa_manifests::bundle::TransactionOperation;
 
 pub(crate) use self::booked::reservable_at_start;
 use crate::model::CachedTask;

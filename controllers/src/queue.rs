@@ -32,11 +32,11 @@ use forming::FormingGroups;
 pub(crate) use framework_queue::ClassDemand;
 use framework_queue::{FrameworkClass, FrameworkQueue};
 pub(crate) use front::QueueFront;
+pub use queries::QueuePosition;
+use rank::{QueueOrder, TaskRank};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::GroupPlacement;
 use stoa_manifests::resources::Resources;
-pub use queries::QueuePosition;
-use rank::{QueueOrder, TaskRank};
 pub use unit::SchedulingUnit;
 
 use crate::model::{CachedChoice, CachedTask, ObjectKey};

@@ -64,10 +64,10 @@ mod waiting_launches;
 
 use std::fmt::Debug;
 
-use stoa_manifests::bundle::TransactionOperation;
-use stoa_manifests::duration::Span;
 use serde::Serialize;
 use serde_json::json;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::duration::Span;
 
 pub(crate) use work_queue::WorkQueue;
 

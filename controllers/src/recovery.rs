@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::json;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AgentPhase;
@@ -19,7 +20,6 @@ use stoa_manifests::kinds::recovery::{
     HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus,
 };
 use stoa_manifests::wire::HeartbeatAges;
-use serde_json::json;
 
 use self::census::AgentCensus;
 use self::heartbeat_interval::HeartbeatInterval;

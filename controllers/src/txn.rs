@@ -1,11 +1,11 @@
 //! Builds the operations of transactions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde::Serialize;
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::explain::Explanation;
 use stoa_manifests::kinds::API_VERSION;
-use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectRef};
 use crate::time::UnixMillis;

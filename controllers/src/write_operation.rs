@@ -1,9 +1,9 @@
 //! `WriteOperation`: one operation of the controllers' transactions. Offers and bindings, which the
 //! allocator writes by the thousand, are encoded without a JSON tree.
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{API_VERSION, Offer, OfferSpec, RunTerms};
-use serde::{Deserialize, Serialize};
 
 use crate::model::{ObjectKey, ObjectName};
 

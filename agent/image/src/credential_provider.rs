@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use serde::Deserialize;
 use stoa_manifests::duration::parse_go_duration;
 use stoa_manifests::{codec, decode};
-use serde::Deserialize;
 
 use super::login::{DockerAuthEntry, matches_registry, normalize_registry};
 use super::name::RegistryReference;

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_manifests::codec;
-use stoa_runtime::container_spec::ImageConfig;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use stoa_manifests::codec;
+use stoa_runtime::container_spec::ImageConfig;
 
 use super::digest::Digest;
 use super::error::ImageErrorKind;

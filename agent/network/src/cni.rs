@@ -5,9 +5,9 @@
 
 use std::net::IpAddr;
 
-use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use stoa_manifests::codec;
 
 use super::dns::Dns;
 use super::port::PublishedPort;

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{HostAlias, PodDNSConfig};
+use serde::Deserialize;
 use stoa_manifests::kinds::{MesosContainer, PodSettings};
 use stoa_runtime::container_spec::{NetworkMode, RunContainers};
-use serde::Deserialize;
 
 /// The resolver of the C library ignores further name servers.
 const NAMESERVERS_MAX: usize = 3;

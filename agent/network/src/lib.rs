@@ -49,8 +49,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use stoa_manifests::kinds::pod_network::PodRouting;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::kinds::pod_network::PodRouting;
 
 pub use route::VXLAN_PORT;
 pub use subnet::Subnet;

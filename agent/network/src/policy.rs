@@ -11,16 +11,16 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use stoa_client::recorder::object_reference;
 use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use sha2::{Digest, Sha256};
+use stoa_client::recorder::object_reference;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::peer_set::{PeerQuery, PeerSet};
 use stoa_manifests::kinds::tenant::SHARED_PEER_SET;
 use stoa_manifests::selector::matches_labels;
 use stoa_manifests::subnet::{Ipv4Range, Subnet};
-use sha2::{Digest, Sha256};
 
 pub(crate) use self::host::PolicyHost;
 

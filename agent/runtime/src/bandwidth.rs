@@ -2,9 +2,9 @@
 
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::resources::{Milli, Resources};
-use serde::{Deserialize, Serialize};
 
 const NETWORK: &str = "network";
 
@@ -69,8 +69,8 @@ impl Bandwidth {
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::resources::ResourceList;
     use serde_json::json;
+    use stoa_manifests::resources::ResourceList;
 
     use super::*;
 

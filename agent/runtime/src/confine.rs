@@ -12,8 +12,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use stoa_manifests::kinds::MesosRlimit;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::kinds::MesosRlimit;
 
 use self::features::{
     APP_ARMOR_UNSUPPORTED, MOUNTS_UNSUPPORTED, OVERLAY_UNSUPPORTED, SECCOMP_UNSUPPORTED,

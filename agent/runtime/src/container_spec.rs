@@ -17,9 +17,11 @@ use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
-use stoa_manifests::kinds::submission::Submission;
-use stoa_manifests::kinds::{MesosContainer, MesosRlimit, MesosTerminal, PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
+use stoa_manifests::kinds::submission::Submission;
+use stoa_manifests::kinds::{
+    MesosContainer, MesosRlimit, MesosTerminal, PodSettings, Security, Volume,
+};
 
 pub use self::directives::{
     ContainerDirective, ContainerHistory, ExitCodeRule, InstanceExit, InstanceExitCause,

@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU64;
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::TaskSpec;
 use stoa_manifests::lifecycle::{OOM_KILLED, TaskState, is_start_failure};
-use serde::{Deserialize, Serialize};
 
 use super::disk_space::format_bytes;
 use super::limits::OomScope;

@@ -3,9 +3,9 @@
 mod devices;
 pub(crate) mod pid_shares;
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::MEMORY_UNLIMITED_BYTES;
 use stoa_manifests::resources::{CPUS, MEM, PIDS, Resources};
-use serde::{Deserialize, Serialize};
 
 use self::devices::STANDARD_DEVICES;
 pub(crate) use self::devices::{DeviceRule, EbpfInstruction, denying_filter, device_filter};

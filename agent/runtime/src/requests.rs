@@ -1,11 +1,11 @@
 //! A run's resource requests and priority.
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::gpu::GpuDemand;
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Resources};
 use stoa_manifests::sizes::limits_of;
 use stoa_manifests::workload::INDEX_FAILURES_KEY;
-use serde::{Deserialize, Serialize};
 
 /// A run's resource requests and priority, which the agent uses under resource pressure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,12 +7,12 @@ mod parent;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::namespace_uid::NamespaceIdentity;
 use stoa_manifests::kinds::{Attach, PilotSpec, PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use stoa_manifests::resources::{DISK, ResourceList, Resources};
 use stoa_manifests::restore::PodOrigin;
-use serde::{Deserialize, Serialize};
 
 pub(crate) use self::mesos_run::{MESOS_LIBRARY, MESOS_SANDBOX, MesosRun};
 pub use self::parent::parent_volumes;

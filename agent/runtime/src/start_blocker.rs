@@ -1,8 +1,8 @@
 //! The reasons why a run cannot start, as Kubernetes names them.
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::submitter::ACCOUNT_MISSING;
 use stoa_manifests::lifecycle::HOST_FAILED;
-use serde::{Deserialize, Serialize};
 
 /// Why a run cannot start, temporarily or permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

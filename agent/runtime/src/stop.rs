@@ -1,7 +1,9 @@
 //! Why and how a run is stopped before it exits on its own.
 
-use stoa_manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, REQUEUED, SPEC_CHANGED};
 use serde::{Deserialize, Serialize};
+use stoa_manifests::lifecycle::{
+    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, REQUEUED, SPEC_CHANGED,
+};
 
 /// The default grace period, as in Mesos.
 pub const DEFAULT_GRACE_MS: u64 = stoa_manifests::kinds::DEFAULT_GRACE.ms();

@@ -1,11 +1,11 @@
 //! Objects for tests, all in the namespace `ns` unless a name has the form `NAMESPACE/NAME`.
 
-use stoa_client::ListWatchUpdate;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
+use stoa_client::ListWatchUpdate;
 
 use crate::table::RoutingTable;
 

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::ingress::BackendProtocol;
 use stoa_manifests::wire::SharedName;
-use serde::{Deserialize, Serialize};
 
 use crate::route::{
     EndpointHost, EndpointProximity, EndpointScope, ServiceFrontend, ServiceProtocol, SourceRange,

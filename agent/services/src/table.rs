@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use stoa_client::ListWatchUpdate;
-use stoa_client::reflector::{Reflector, WatchedChange, WatchedKey};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::{Deserialize, Serialize};
+use stoa_client::ListWatchUpdate;
+use stoa_client::reflector::{Reflector, WatchedChange, WatchedKey};
 
 use crate::record::{ServicePortSpec, ServiceRecord, ServiceTarget, SliceRecord};
 use crate::route::{

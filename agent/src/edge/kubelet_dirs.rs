@@ -7,10 +7,10 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use stoa_runtime::edge::kernel::host;
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use sha2::{Digest, Sha256};
+use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::host;
 
 use crate::volume::is_shared;
 

@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
+use serde_json::Value;
 use stoa_manifests::wire::MesosTaskPermission;
-use stoa_mesos_types::wire::MesosMessageType;
 use stoa_mesos_listener::{MesosRequest, MesosResponse, Options, RequestBodyStream, Service, text};
+use stoa_mesos_types::wire::MesosMessageType;
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;

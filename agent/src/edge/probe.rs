@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use stoa_runtime::DEFAULT_GRACE_MS;
 use stoa_runtime::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
@@ -17,7 +18,6 @@ use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::kernel::clock;
 use stoa_runtime::edge::kernel::readonly_exe::ReadOnlyExe;
 use stoa_runtime::edge::process::kill;
-use rustix::process::Signal;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::warn;
@@ -228,10 +228,10 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::{Child, Command};
 
+    use serde_json::json;
     use stoa_runtime::container_spec::{LifecycleHooks, ProcessPlan};
     use stoa_runtime::edge::kernel::procs;
     use stoa_runtime::{RunId, RunSpec};
-    use serde_json::json;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 

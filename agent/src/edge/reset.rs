@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use stoa_runtime::edge::process::{cgroup, recover};
 use rustix::process::geteuid;
+use stoa_runtime::edge::process::{cgroup, recover};
 
 use super::migrations::{self, AgentMigrationError};
 use super::runner::cgroup_suffix;

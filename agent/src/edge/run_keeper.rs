@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use stoa_client::error_chain;
 use http::Request;
+use stoa_client::error_chain;
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::wire::{DeletedTask, HistoryHead, KeptRunsRequest, KeptRunsResponse};
 use stoa_runtime::RunId;

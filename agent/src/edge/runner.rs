@@ -14,9 +14,9 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
-use stoa_client::SharedServerList;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use stoa_client::SharedServerList;
 use stoa_manifests::resources::{DISK, Resources};
 use stoa_runtime::disk_space::DiskThreshold;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;

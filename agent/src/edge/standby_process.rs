@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use stoa_client::SharedServerList;
 use k8s_openapi::api::core::v1::ObjectReference;
+use stoa_client::SharedServerList;
 use stoa_network::edge::recorded_addresses;
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::files::running_runs::RunningRuns;

@@ -4,10 +4,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use stoa_manifests::kinds::Task;
-use stoa_runtime::{CgroupLimits, RunId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use stoa_manifests::kinds::Task;
+use stoa_runtime::{CgroupLimits, RunId};
 
 use super::call::CallRejection;
 use super::event::LocalAgentInfo;

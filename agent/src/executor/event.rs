@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::resources::ResourceList;
 use stoa_mesos_types::amounts;
-use serde_json::{Value, json};
 
 use super::object::MesosTaskVersion;
 

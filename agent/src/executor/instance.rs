@@ -5,9 +5,9 @@ mod liveness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value;
 use stoa_manifests::kinds::Letter;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::Value;
 
 use super::call::{CallRejection, string_at};
 use super::context::{

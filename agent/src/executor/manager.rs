@@ -7,8 +7,8 @@ mod status_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_runtime::{CgroupLimits, RunId};
 use serde_json::Value;
+use stoa_runtime::{CgroupLimits, RunId};
 
 use super::call::{CallRejection, ExecutorCallKind};
 use super::context::{

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use stoa_manifests::kinds::{Letter, TaskStatus};
 use serde_json::{Map, Value, json};
+use stoa_manifests::kinds::{Letter, TaskStatus};
 
 /// The framework messages of one executor.
 #[derive(Debug, Default)]

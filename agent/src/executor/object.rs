@@ -3,11 +3,11 @@
 
 use std::sync::{Arc, LazyLock};
 
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use stoa_manifests::kinds::{Task, TaskStatus};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_runtime::RunId;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// A task's namespace and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -3,10 +3,10 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use serde_json::{Value, json};
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::TaskStatus;
 use stoa_manifests::lifecycle::{TaskEvent, TaskState, next_state, terminal_conditions};
-use serde_json::{Value, json};
 
 use super::call::string_at;
 use super::context::EventTime;

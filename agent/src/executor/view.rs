@@ -5,9 +5,9 @@ mod paths;
 
 use std::collections::BTreeMap;
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
 use stoa_mesos_types::{amounts, status};
-use serde_json::{Map, Value, json};
 
 pub(crate) use self::paths::virtual_paths;
 use super::event::{LocalAgentInfo, executor_info, framework_info};

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use stoa_runtime::rootfs::{BindMount, DeviceFile, DeviceHook, MountSource, RootfsMount};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use stoa_runtime::rootfs::{BindMount, DeviceFile, DeviceHook, MountSource, RootfsMount};
 
 use super::DeviceEdits;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::gpu::GpuHealth;
 use stoa_runtime::{ExitCause, RunExit};
-use serde::{Deserialize, Serialize};
 
 /// The failures in a row after which a card is failing, if another card has had a success meanwhile.
 const FAILURES_MIN: u32 = 3;

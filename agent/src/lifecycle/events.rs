@@ -1,9 +1,11 @@
 //! The events of a Pod, with the kubelet's reasons.
 
-use stoa_client::recorder::EventReport;
 use k8s_openapi::api::core::v1::ObjectReference;
+use stoa_client::recorder::EventReport;
 use stoa_runtime::RunSpec;
-use stoa_runtime::container_spec::{ContainerHistory, ContainerRole, InstanceExitCause, ProcessRecord};
+use stoa_runtime::container_spec::{
+    ContainerHistory, ContainerRole, InstanceExitCause, ProcessRecord,
+};
 
 /// Maximum length of a message, in characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;

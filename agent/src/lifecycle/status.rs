@@ -9,13 +9,13 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use sha2::{Digest, Sha256};
 use stoa_manifests::duration::Span;
 use stoa_runtime::StartBlocker;
 use stoa_runtime::container_spec::{
     ContainerRole, InstanceExit, InstanceExitCause, LifecyclePolicy, ProcessRecord, RunContainer,
     UnpackedImage,
 };
-use sha2::{Digest, Sha256};
 
 use crate::probe::container_prober::ProbeResults;
 

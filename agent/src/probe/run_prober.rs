@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use stoa_runtime::StopReason;
 use stoa_runtime::container_spec::{
     ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,
 };
-use serde::{Deserialize, Serialize};
 
 use super::container_prober::{ContainerProber, ProbeFailure, ProbeResults};
 use super::spec::{ProbeSpec, probe_specs};

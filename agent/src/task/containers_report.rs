@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStateWaiting, ContainerStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Map, Value, json};
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::TaskStatus;
 use stoa_runtime::StartBlocker;
-use serde_json::{Map, Value, json};
 
 /// The container-level status of a run that is more than a plain command.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::kinds::Task;
-use stoa_runtime::RunId;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use stoa_manifests::kinds::Task;
+use stoa_runtime::RunId;
 
 /// The values that are the same for every run of this agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,10 @@ impl MesosEnvironment {
         let mut set = |name: &str, value: &str| env.insert(name.to_owned(), value.to_owned());
         set("MESOS_SANDBOX", &sandbox);
         set("MESOS_DIRECTORY", &sandbox);
-        set("MESOS_FRAMEWORK_ID", stoa_mesos_types::names::framework_id(task));
+        set(
+            "MESOS_FRAMEWORK_ID",
+            stoa_mesos_types::names::framework_id(task),
+        );
         set("MESOS_SLAVE_ID", agent);
         set("MESOS_SLAVE_PID", &format!("slave(1)@{}", self.endpoint));
         set("MESOS_AGENT_ENDPOINT", &self.endpoint);

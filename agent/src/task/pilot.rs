@@ -6,13 +6,13 @@ use std::ops::Range;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::run_table::{RunResult, RunRow, RunTable};
 use stoa_manifests::kinds::{PilotStatus, RunningIndex};
 use stoa_manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, TaskState};
 use stoa_runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use stoa_runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
 use stoa_runtime::{DowntimeCause, ExitCause, RunExit, StopReason, reinterpret_exit};
-use serde_json::{Value, json};
 
 /// What is known of a pilot's journal.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -4,13 +4,13 @@ mod pilot;
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::restore::PodOrigin;
 use stoa_runtime::container_spec::pilot_head;
 use stoa_runtime::exit::ToleratedInterruptions;
 use stoa_runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
-use serde_json::{Value, json};
 
 use self::pilot::PilotReports;
 use super::containers_report::ContainersReport;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use serde_json::{Value, json};
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::{RemovedFiles, RestartPolicy, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskEvent, TaskState};
@@ -11,7 +12,6 @@ use stoa_runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use stoa_runtime::pilot::JournalUpdate;
 use stoa_runtime::stop::KillStage;
 use stoa_runtime::{ExitCause, RunExit, StartBlocker, StopReason};
-use serde_json::{Value, json};
 
 use super::containers_report::ContainersReport;
 use super::pilot::PilotProgress;

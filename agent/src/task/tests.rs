@@ -12,6 +12,7 @@ mod restored;
 
 use std::fmt::Write;
 
+use serde_json::json;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_runtime::exit::ToleratedInterruptions;
 use stoa_runtime::stop::KillStage;
@@ -19,7 +20,6 @@ use stoa_runtime::{
     DowntimeCause, Kill, RunDiskState, RunSpec, StartBlocker, StopReason, lost_exit,
     reinterpret_exit,
 };
-use serde_json::json;
 
 use super::run::RunAction;
 use super::*;

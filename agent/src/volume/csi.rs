@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use std::path::PathBuf;
 
-use stoa_csi::message::{self, CsiAccessMode, MountVolume, VolumeCapability};
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use serde::{Deserialize, Serialize};
+use stoa_csi::message::{self, CsiAccessMode, MountVolume, VolumeCapability};
 use stoa_manifests::kinds::{CsiPlugin, VolumeObject};
 use stoa_manifests::resources::Milli;
 use stoa_manifests::storage::{READ_WRITE_ONCE_POD, is_block_volume};
 use stoa_manifests::wire::CsiVolumeAccess;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::RunContainers;
-use serde::{Deserialize, Serialize};
 
 /// Starts the key of an inline volume. The key of any other is the name of its PersistentVolume.
 pub(crate) const INLINE_PREFIX: char = '_';
@@ -203,7 +203,8 @@ pub(crate) fn takes_fs_group(access: &CsiVolumeAccess) -> bool {
         _ => {
             let fs_type = volume.csi.as_ref().and_then(|it| it.fs_type.as_ref());
             let modes = volume.access_modes.as_deref().unwrap_or_default();
-            fs_type.is_some_and(|name| !name.is_empty()) && !stoa_manifests::csi::is_multi_node(modes)
+            fs_type.is_some_and(|name| !name.is_empty())
+                && !stoa_manifests::csi::is_multi_node(modes)
         }
     }
 }

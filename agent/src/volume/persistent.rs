@@ -3,13 +3,13 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
 use stoa_manifests::resources::Milli;
 use stoa_manifests::restore::{ClaimRecord, KnownVolume};
 use stoa_manifests::storage::FILLING_UP;
 use stoa_manifests::storage::import::{IMPORTED, awaiting_advice};
-use serde::{Deserialize, Serialize};
 
 use super::extents::BLOCK_BYTES;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_image::login::{PullSecret, PullSecretContent};
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
+use stoa_image::login::{PullSecret, PullSecretContent};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::submission::SealedVariables;
 use stoa_manifests::resources::{CPUS, DISK, MEM, Milli, Resources};

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::ByteString;
+use serde_json::{Value, json};
 use stoa_manifests::wire::{ConfigData, config_key};
 use stoa_runtime::container_spec::RunContainer;
 use stoa_runtime::detect::DetectedResources;
-use serde_json::{Value, json};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! All runs of an agent together stay within its memory and process ids.
 
-use stoa_manifests::resources::ResourceList;
 use serde_json::{Value, json};
+use stoa_manifests::resources::ResourceList;
 
 use super::image_host::{ImageHost, pod};
 use super::test_host::TestHost;

@@ -370,7 +370,7 @@ fn merge(into: &mut Value, patch: &Value) {
 async fn serve(listener: TcpListener, cluster: Arc<FakeCluster>, server: Arc<FakeClusterServer>) {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(cluster.ca.clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(
         Arc::new(roots),
         provider.clone(),

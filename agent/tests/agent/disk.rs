@@ -5,9 +5,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::{Value, json};
 use stoa_runtime::LogRotation;
 use stoa_runtime::edge::files::disk_space::measure;
-use serde_json::{Value, json};
 
 use super::test_host::TestHost;
 use super::wait;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use stoa_runtime::edge::process::follow;
 use serde_json::json;
+use stoa_runtime::edge::process::follow;
 
 use super::pod_host::{await_file, process};
 use super::service::{is_alive, supervisor_pid};

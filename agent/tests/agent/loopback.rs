@@ -8,9 +8,9 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
+use serde_json::{Value, json};
 use stoa_mesos_listener::owner::ConnectionOrigin;
 use stoa_mesos_listener::{MesosRequest, MesosResponse};
-use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 

@@ -4,8 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::process::Command;
 
-use stoa_runtime::pilot::IndexRunId;
 use serde_json::{Value, json};
+use stoa_runtime::pilot::IndexRunId;
 
 use super::supervisor::SUPERVISOR;
 use super::test_host::TestHost;

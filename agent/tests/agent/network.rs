@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use stoa_agent::{NetworkManager, NetworkOptions};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::ContainerPort;
-use stoa_network::edge::host::remove_all;
 use nix::sched::{CloneFlags, unshare};
-use stoa_runtime::RunId;
-use stoa_runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use stoa_agent::{NetworkManager, NetworkOptions};
+use stoa_network::edge::host::remove_all;
+use stoa_runtime::RunId;
+use stoa_runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
 
 /// Connection timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);

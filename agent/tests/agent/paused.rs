@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use serde_json::{Value, json};
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::process::freezer::pause;
-use serde_json::{Value, json};
 
 use super::test_host::TestHost;
 use super::wait::until_true;

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::thread;
 
-use stoa_client::channel::{ChannelFrame, PROTOCOLS, STDIN, UNVERSIONED_PROTOCOL, resize};
 use serde_json::json;
+use stoa_client::channel::{ChannelFrame, PROTOCOLS, STDIN, UNVERSIONED_PROTOCOL, resize};
 
 use super::pod_host::{exited, process};
 use super::test_host::TestHost;

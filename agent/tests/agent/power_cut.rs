@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::json;
 use stoa_runtime::ExitCause;
 use stoa_runtime::edge::files::run::RunDir;
-use serde_json::json;
 
 use super::disk::{SmallTmpfs, fill};
 use super::executor::{WRITER, launch, launch_executor_with};

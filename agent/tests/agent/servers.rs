@@ -127,7 +127,10 @@ pub(crate) fn an_agent_keeps_the_name_in_its_certificate() {
     let mut host = TestHost::started();
     wait::until_true("heartbeats", || host.cluster.heartbeats() > 0);
     host.stop();
-    assert_eq!(stoa_agent::joined_name(host.data.path()).as_deref(), Some("a1"));
+    assert_eq!(
+        stoa_agent::joined_name(host.data.path()).as_deref(),
+        Some("a1")
+    );
     let renamed = stoa_agent::Options {
         name: "a2".to_owned(),
         data_dir: host.data.path().to_path_buf(),

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use stoa_agent::{GRACE_MAX_DEFAULT, stop_tasks};
 use serde_json::{Value, json};
+use stoa_agent::{GRACE_MAX_DEFAULT, stop_tasks};
 
 use super::pod_host::{await_file, exec, exited, logged, process};
 use super::service::{is_alive, send_signal, started_pid, supervisor_pid};

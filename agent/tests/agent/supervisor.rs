@@ -9,7 +9,9 @@ use std::process::{Command, ExitStatus};
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::process::follow;
 use stoa_runtime::isolate::command_steps;
-use stoa_runtime::{DowntimeCause, ExitCause, IsolationStep, RunExit, RunSpec, Started, StopReason};
+use stoa_runtime::{
+    DowntimeCause, ExitCause, IsolationStep, RunExit, RunSpec, Started, StopReason,
+};
 use tempfile::TempDir;
 
 use super::wait::{until, until_true};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use stoa_runtime::edge::files::write_atomic;
 use serde_json::{Value, json};
+use stoa_runtime::edge::files::write_atomic;
 
 use super::image_host::{extended, pod};
 use super::pod_host::{exec, exited, logged, process, waiting};

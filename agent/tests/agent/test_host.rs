@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_agent::{AgentRunError, Handle, Options, Service};
 use bytes::Bytes;
-use stoa_client::channel::ChannelFrame;
-use stoa_client::edge::socket;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
-use stoa_runtime::edge::files::run::{RunClaim, RunDir};
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
+use stoa_agent::{AgentRunError, Handle, Options, Service};
+use stoa_client::channel::ChannelFrame;
+use stoa_client::edge::socket;
+use stoa_runtime::edge::files::run::{RunClaim, RunDir};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -261,7 +261,7 @@ async fn connect(cluster: &FakeCluster, address: &str, organisation: &str) -> Tl
     let mut roots = rustls::RootCertStore::empty();
     roots.add(cluster.ca()).unwrap();
     let (chain, key) = cluster.issue(organisation);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

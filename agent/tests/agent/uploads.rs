@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use stoa_runtime::pilot::IndexRunId;
 use serde_json::{Value, json};
+use stoa_runtime::pilot::IndexRunId;
 
 use super::image_host::{ImageHost, extended, pod};
 use super::test_host::TestHost;

@@ -162,7 +162,9 @@ fn formatted<'a>(text: &'a str, format: &str) -> Value<'a> {
             let start = convert::parse_timestamp(&format!("{text}T00:00:00Z"));
             start.map_or(plain, Value::Timestamp)
         }
-        "duration" => stoa_manifests::duration::parse_go_duration(text).map_or(plain, Value::Duration),
+        "duration" => {
+            stoa_manifests::duration::parse_go_duration(text).map_or(plain, Value::Duration)
+        }
         "byte" => {
             use base64::Engine as _;
             let bytes = base64::engine::general_purpose::STANDARD.decode(text);

@@ -11,10 +11,10 @@ use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::controller::Action;
 use kube::runtime::{Controller, watcher};
 use kube::{Api, Client, CustomResource, Resource, ResourceExt};
-use stoa_manifests::kinds::{Task, TaskSpec};
-use stoa_manifests::lifecycle::TaskState;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use stoa_manifests::kinds::{Task, TaskSpec};
+use stoa_manifests::lifecycle::TaskState;
 
 const LABEL: &str = "example.com/sweep";
 

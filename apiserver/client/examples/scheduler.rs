@@ -11,10 +11,10 @@ use futures::TryStreamExt;
 use kube::api::{ListParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
 use stoa_manifests::accept::{GangId, check_pending};
 use stoa_manifests::kinds::{Offer, OfferPhase, Task};
 use stoa_manifests::resources::Resources;
-use serde_json::{Value, json};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {

@@ -8,8 +8,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
-use stoa_manifests::codec;
 use serde_json::{Value, json};
+use stoa_manifests::codec;
 
 /// Supported subprotocols, in order of preference.
 pub const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];

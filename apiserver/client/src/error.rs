@@ -3,9 +3,9 @@
 use std::error::Error;
 
 use kube::core::response::StatusCause;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
-use serde_json::Value;
 
 use crate::clock::{causes, explain_validity_error};
 

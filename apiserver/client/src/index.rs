@@ -191,10 +191,10 @@ impl<K: Ord + Clone> SelectorIndex<K> {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
-    use stoa_manifests::selector::selector_of;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
     use proptest::sample::select;
+    use stoa_manifests::selector::selector_of;
 
     use super::*;
 

@@ -4,9 +4,9 @@
 //! common text is many times faster than decoding it.
 
 use bytes::Bytes;
-use stoa_manifests::codec::{self, JsonFields};
 use serde::de::DeserializeOwned;
 use serde_json::Result;
+use stoa_manifests::codec::{self, JsonFields};
 
 use crate::raw_objects::trim_object;
 

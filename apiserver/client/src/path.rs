@@ -1,8 +1,8 @@
 //! Names as segments of an API path.
 
 use kube::core::Status;
-use stoa_manifests::names;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use stoa_manifests::names;
 
 /// Percent-encodes a name for use as one segment of a path. Unencoded, `a?b` would address `a`.
 pub fn path_segment(name: &str) -> impl std::fmt::Display {

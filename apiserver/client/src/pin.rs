@@ -28,7 +28,7 @@ pub fn server_name() -> ServerName<'static> {
 /// # Errors
 /// rustls rejects its default protocol versions.
 pub fn config_from_ca_hash(ca_hash: &str) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = CaHashVerifier {
         ca_hash: ca_hash.to_owned(),
         provider: Arc::clone(&provider),
@@ -50,7 +50,7 @@ pub fn config_with_client_cert(
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Error> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(root_store(ca_certs)?)
         .with_client_auth_cert(vec![certificate], key)

@@ -7,9 +7,9 @@ use std::io::BufRead;
 
 use bytes::Bytes;
 use kube::core::{ListMeta, Status};
-use stoa_manifests::codec::{self, JsonFields};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use stoa_manifests::codec::{self, JsonFields};
 
 use crate::error::{ApiRequestError, FailureStatus};
 use crate::list_watch::{Event, ListWatchUpdate, ListedPage};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use sha2::{Digest, Sha256};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 
 use crate::rate_limit::{TokenBucket, TokenRate};
 

@@ -7,10 +7,10 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use stoa_manifests::bundle::TransactionResult;
-use stoa_manifests::codec::{self, JsonFields, JsonItems};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use stoa_manifests::bundle::TransactionResult;
+use stoa_manifests::codec::{self, JsonFields, JsonItems};
 
 use crate::error::{ApiRequestError, FailureStatus};
 

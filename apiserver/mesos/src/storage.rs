@@ -9,8 +9,8 @@ pub(crate) mod layout;
 pub(crate) mod log;
 pub(crate) mod state;
 
-use stoa_manifests::bundle::TransactionOperation;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::bundle::TransactionOperation;
 
 /// Size limit of a variable or a log entry. In base64 it must fit a store transaction.
 const VALUE_BYTES_MAX: usize = 4 << 20;

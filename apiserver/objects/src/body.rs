@@ -3,13 +3,13 @@
 use std::fmt;
 
 use bytes::Bytes;
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
+use serde_json::{Map, Number, Value};
 use stoa_manifests::codec;
 use stoa_manifests::decode;
 use stoa_manifests::schema::LazyFieldPath;
 use stoa_manifests::value_budget::{self, PROBLEMS_MAX, VALUES_MAX, ValueBudget};
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::map::Entry;
-use serde_json::{Map, Number, Value};
 
 use crate::protobuf;
 use crate::status::StatusError;

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use stoa_manifests::codec;
-use stoa_manifests::names;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use stoa_manifests::codec;
+use stoa_manifests::names;
 
 use crate::object::go_type;
 use crate::registry::ResourceDescriptor;

@@ -1,10 +1,10 @@
 //! ObjectMeta: decoding, validation, and the fields that only the server writes.
 
 use jiff::Timestamp;
+use serde_json::{Map, Value, json};
 use stoa_manifests::names;
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_manifests::value_budget::PROBLEMS_MAX;
-use serde_json::{Map, Value, json};
 
 use crate::status::{StatusCause, StatusError};
 

@@ -15,11 +15,11 @@ mod sorted;
 mod text;
 
 use bytes::Bytes;
-use stoa_manifests::codec;
-use stoa_manifests::kinds::{API_VERSION, Task};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::{API_VERSION, Task};
 use stoa_store::KvItem;
 
 use self::sorted::write_sorted;

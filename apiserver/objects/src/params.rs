@@ -150,7 +150,8 @@ impl Params {
             "allowWatchBookmarks" => self.allow_bookmarks = is_true(value),
             "timeoutSeconds" => self.timeout_seconds = Some(non_negative(key, value)?),
             "timeout"
-                if !value.is_empty() && stoa_manifests::duration::parse_go_duration(value).is_none() =>
+                if !value.is_empty()
+                    && stoa_manifests::duration::parse_go_duration(value).is_none() =>
             {
                 let text = format!(
                     "invalid timeout specified in the request URL: {value:?} is not a duration such as 30s"

@@ -3,10 +3,10 @@
 //! The server reads objects before it has validated them. A field of the wrong type therefore counts
 //! as absent, and does not hide the others. Fields that the struct lacks are skipped without being read.
 
-use stoa_manifests::codec;
-pub use stoa_manifests::codec::or_default;
 use serde::Deserialize;
 use serde_json::Value;
+use stoa_manifests::codec;
+pub use stoa_manifests::codec::or_default;
 
 /// Declares structs for [`read`]. The JSON names of their fields are in camel case.
 #[macro_export]

@@ -9,11 +9,11 @@ mod message;
 pub mod omitempty;
 pub(crate) mod tables;
 
+use serde_json::{Map, Value};
 use stoa_manifests::value_budget::{self, BATCH_VALUES_MAX, MAP_VALUES, VALUES_MAX, ValueBudget};
 use stoa_proto_codec::cursor::{ProtoFieldReader, ProtoWireValue};
 use stoa_proto_codec::error::ProtoDecodeError;
 use stoa_proto_codec::read::{self, ProtoDecodeRules, text};
-use serde_json::{Map, Value};
 
 use crate::object::{DEPTH_MAX, depth};
 use crate::status::StatusError;

@@ -16,8 +16,8 @@ pub(crate) mod lazy_schema;
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::Resource;
-use stoa_manifests::jsonpath::JsonPathExpr;
 use serde_json::Value;
+use stoa_manifests::jsonpath::JsonPathExpr;
 
 use crate::managed::lists::MergeRules;
 use crate::managed::scope::WriteScope;

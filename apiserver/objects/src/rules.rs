@@ -7,8 +7,8 @@ mod evaluate;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use stoa_cel::CostBudget;
 use serde_json::Value as Json;
+use stoa_cel::CostBudget;
 
 use crate::status::StatusCause;
 

@@ -7,8 +7,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
 use stoa_store::KvItem;
 
 use crate::derived::{Derive, KeyRevision};

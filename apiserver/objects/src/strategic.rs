@@ -10,8 +10,8 @@ pub mod three_way;
 
 use std::cell::{Cell, RefCell};
 
-use stoa_manifests::schema::PATH_NAME_CHARS_MAX;
 use serde_json::{Map, Value};
+use stoa_manifests::schema::PATH_NAME_CHARS_MAX;
 
 use crate::managed::lists::ListMergeType;
 pub use crate::managed::lists::MergeRules;

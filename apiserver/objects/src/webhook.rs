@@ -2,11 +2,11 @@
 
 use http::Uri;
 use k8s_openapi::api::admissionregistration::v1::ServiceReference;
-use stoa_manifests::codec;
-use stoa_manifests::names;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_manifests::names;
 
 use crate::status::StatusCause;
 use crate::{byte_fields, partial, partial_structs};

@@ -6,6 +6,7 @@ mod paths;
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_manifests::csi::ACTING_AGENT_FIELD;
 use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
 use stoa_objects::derived::Derived;
@@ -14,7 +15,6 @@ use stoa_objects::user::{
     AGENTS, ANONYMOUS, AUTHENTICATED, CONTROLLERS, JOINERS, MASTERS, RequestAttributes, SERVERS,
     UNAUTHENTICATED, User,
 };
-use serde_json::Value;
 use stoa_store::StoreView;
 
 pub use self::paths::{DISCOVERY_PATHS, ISSUER_PATHS};

@@ -3,11 +3,11 @@
 //! A server whose version is above the cluster's announces it in the store. So a server that is down
 //! keeps its last word, and one that has announced nothing holds the cluster where it is.
 
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::data_version::DataVersion;
 use stoa_objects::{keys, object};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 use stoa_store::{KvItem, StoreView};
 
 use crate::staged_txn::StagedTxn;

@@ -9,13 +9,13 @@ use std::ops::Deref;
 use std::sync::OnceLock;
 
 use k8s_openapi::Resource;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{TaskSpec, TaskStatus};
 use stoa_objects::metadata;
 use stoa_objects::status::StatusError;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use self::pod_template::PodCopy;
 

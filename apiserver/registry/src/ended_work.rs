@@ -1,8 +1,8 @@
 //! Whether work of any kind has ended.
 
+use serde_json::Value;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_manifests::{codec, lifecycle};
-use serde_json::Value;
 
 /// `resource` is a group and a plural. Returns `None` for what does not run to completion.
 #[must_use]

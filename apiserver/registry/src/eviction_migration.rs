@@ -5,12 +5,12 @@
 //! stop for a spec change and run the task again. An eviction cannot wait for the upgrade, because hosts
 //! are drained for it. So every write of a Task passes through [`update`].
 
+use serde_json::Value;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::kinds::{Ability, GROUP, TaskSpec};
 use stoa_manifests::lifecycle::migrations::{STOP_DIGEST, has_stop_digest};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_objects::keys;
-use serde_json::Value;
 
 use crate::data_version::stored_version;
 use crate::staged_txn::StagedTxn;

@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
-use stoa_manifests::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use stoa_manifests::codec;
 
 /// Returns the [`Field`] at a path in a type.
 macro_rules! field {

@@ -72,10 +72,10 @@ pub(crate) mod variables;
 
 pub(crate) mod workload;
 
+use serde_json::Value;
 use stoa_manifests::data_version::DataVersion;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::AGENTS;
-use serde_json::Value;
 
 use crate::data_version::stored_version;
 use crate::draft::DraftObject;

@@ -17,8 +17,8 @@ pub(crate) mod grants;
 mod granted;
 
 pub use grants::RbacIndex;
-pub use stoa_objects::registry::builtin::rbac::GROUP;
 pub use rule::PolicyRule;
+pub use stoa_objects::registry::builtin::rbac::GROUP;
 
 /// Prefix of service accounts' user names.
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";

@@ -7,13 +7,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_objects::params::{Params, ResourceVersionMatch};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::selector::Selector;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, object};
-use serde::{Deserialize, Serialize};
 use stoa_store::{KvItem, StoreView};
 
 pub use cursor::{ListCursor, PageScan};

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::value_budget;
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use stoa_store::{KvItem, StoreView};
 
 pub use self::commit::PreparedCommit;

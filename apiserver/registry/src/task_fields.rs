@@ -1,11 +1,11 @@
 //! The few fields of a Task that most writes need. Reading them costs much less than decoding the
 //! Task.
 
+use serde::de::IgnoredAny;
+use serde_json::Value;
 use stoa_manifests::kinds::{Task, TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_objects::{partial, partial_structs};
-use serde::de::IgnoredAny;
-use serde_json::Value;
 
 use crate::field::field;
 

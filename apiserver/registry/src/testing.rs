@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::served;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::User;
-use serde_json::Value;
 
 use crate::authorize::Authorizer;
 use crate::kinds::{self, ObjectChange};

@@ -8,9 +8,11 @@ pub mod item_counter;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::kinds::GROUP;
@@ -19,8 +21,6 @@ use stoa_manifests::resources::Milli;
 use stoa_objects::derived::{Derive, KeyRevision};
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::{keys, metadata, object};
-use ring::digest::{SHA256, digest};
-use serde_json::json;
 use stoa_store::KvItem;
 
 use crate::admission::quota::uploaded_bytes;

@@ -17,11 +17,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use stoa_store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 
-use stoa_objects::keys;
-use stoa_objects::status::StatusError;
-use ring::KeyRing;
+use aws_lc_rs::KeyRing;
 use roots::RootKeys;
 use seal::{DataKey, SECRET_BYTES};
+use stoa_objects::keys;
+use stoa_objects::status::StatusError;
 
 /// Kinds that can be encrypted. All their readers go through this module.
 pub const KINDS: [&str; 2] = ["secrets", "configmaps"];

@@ -58,10 +58,10 @@ pub(crate) mod redact;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use crate::plugins::{author, workload};

@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Pod};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use stoa_manifests::accept::GangId;
 use stoa_manifests::kinds::{GROUP, RunTerms};
 use stoa_objects::body::{BodyMediaType, ParsedBody, deserialize};
@@ -15,8 +17,6 @@ use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, RequestAttributes, User};
 use stoa_objects::{keys, metadata, partial};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::admission::quota::displacement_plan::DisplacementPlan;
 use crate::admission::snapshot::AdmissionSnapshot;

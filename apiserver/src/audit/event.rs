@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::{Map, Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::value_budget::{VALUES_MAX, check_json};
 use stoa_objects::user::{RequestAttributes, User};
-use serde_json::{Map, Value, json};
 
 use super::json::{AuditEventJson, AuditStatusJson, AuditUserJson};
 use super::policy::{AuditDecision, AuditLevel, AuditStage};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use stoa_objects::user::{RequestAttributes, User};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use stoa_objects::user::{RequestAttributes, User};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,7 +1,7 @@
 //! The audit policy: the first rule that matches a request determines its record.
 
-use stoa_objects::user::{AGENTS, CONTROLLERS, RequestAttributes, SERVERS, User};
 use serde::Deserialize;
+use stoa_objects::user::{AGENTS, CONTROLLERS, RequestAttributes, SERVERS, User};
 
 /// How much of a request is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]

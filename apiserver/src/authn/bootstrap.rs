@@ -5,9 +5,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_objects::user::User;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{AUTHENTICATED, VerifiedToken, constant_time_eq};
 

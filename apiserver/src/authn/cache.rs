@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
-use ring::digest;
 
 use super::VerifiedToken;
 

@@ -1,9 +1,9 @@
 //! The claims of a service account's token, as in pkg/serviceaccount/claims.go.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use stoa_objects::keys;
 use stoa_objects::user::User;
-use serde::{Deserialize, Serialize};
 
 /// Prefix of every service account's user name.
 pub(crate) const PREFIX: &str = "system:serviceaccount:";

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_objects::metadata;
 use stoa_registry::kinds::secret::token::contains_token;
-use serde_json::{Value, json};
 
 use super::claims::{TokenClaims, TokenObjects, user_name};
 use super::jws::{self, Signer};
@@ -345,12 +345,12 @@ mod tests {
 
         ours.replace_keys(vec![Signer::from_pkcs8(&new)], Vec::new());
         assert!(!counts(&short) && !counts(&kept));
-        let public = ring::signature::EcdsaKeyPair::from_pkcs8(
-            &ring::signature::ECDSA_P256_SHA256_FIXED_SIGNING,
+        let public = aws_lc_rs::signature::EcdsaKeyPair::from_pkcs8(
+            &aws_lc_rs::signature::ECDSA_P256_SHA256_FIXED_SIGNING,
             &old,
-            &ring::rand::SystemRandom::new(),
+            &aws_lc_rs::rand::SystemRandom::new(),
         );
-        let public = ring::signature::KeyPair::public_key(&public.unwrap())
+        let public = aws_lc_rs::signature::KeyPair::public_key(&public.unwrap())
             .as_ref()
             .to_vec();
         ours.replace_keys(vec![Signer::from_pkcs8(&new)], vec![public]);

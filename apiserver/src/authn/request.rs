@@ -1,11 +1,11 @@
 //! TokenRequest of authentication.k8s.io/v1: its fields and their checks. Limits and texts are
 //! those of pkg/apis/authentication/validation and of the storage of `serviceaccounts/token`.
 
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_objects::body::deserialize;
 use stoa_objects::status::{GroupResource, StatusCause, StatusError};
-use serde::Deserialize;
-use serde_json::Value;
 
 /// The default lifetime of a token.
 const LIFETIME_S_DEFAULT: i64 = 60 * 60;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::derived::{Derive, KeyRevision};
 use stoa_objects::{keys, metadata, object};
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::ISSUE_SKEW_S;

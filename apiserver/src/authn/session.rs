@@ -6,16 +6,16 @@
 
 use std::net::SocketAddr;
 
+use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_objects::status::StatusError;
 use stoa_registry::vault::seal::DataKey;
-use ring::digest;
-use serde::{Deserialize, Serialize};
 use stoa_store::StoreView;
 
 use crate::impersonation::Impersonation;

@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
+use aws_lc_rs::digest;
 use stoa_objects::user::User;
-use ring::digest;
 
 use super::AUTHENTICATED;
 

@@ -7,6 +7,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, VolumeObject};
 use stoa_manifests::storage::VOLUME_NAMESPACE;
@@ -14,8 +16,6 @@ use stoa_objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
 use stoa_objects::{keys, metadata, object};
 use stoa_registry::ended_work::has_finished;
 use stoa_registry::uploads;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::SnapshotError;

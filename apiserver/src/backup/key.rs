@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_registry::vault::roots::{RootKeys, with_lines};
 use stoa_registry::vault::seal::{DataKey, SECRET_BYTES};
-use serde::{Deserialize, Serialize};
 
 use super::SnapshotError;
 use crate::pki::{self, ClusterCa, ROOT_KEYS_FILE, ROTATION_FILE};

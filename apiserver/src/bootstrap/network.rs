@@ -11,6 +11,7 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IngressClass, ServiceCIDR};
+use serde_json::{Value, json};
 use stoa_manifests::kinds::ingress_parameters::{DEFAULT_PARAMETERS, IngressIdentity};
 use stoa_manifests::kinds::{API_VERSION, GROUP};
 use stoa_objects::status::StatusError;
@@ -25,7 +26,6 @@ use stoa_registry::plugins::service::allocation;
 use stoa_registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
-use serde_json::{Value, json};
 
 use crate::engine::write::WriteRequest;
 use crate::leader_api::LeaderApi;

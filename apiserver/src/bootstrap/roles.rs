@@ -2,6 +2,8 @@
 
 mod extensions;
 
+use serde::Serialize;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::StoaKindInfo;
 use stoa_objects::registry::builtin::pod::METRICS_GROUP;
 use stoa_objects::task_subresources::SESSION_SUBRESOURCES;
@@ -12,8 +14,6 @@ use stoa_registry::plugins::host_permissions::{
     AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED,
 };
 use stoa_registry::rbac::GROUP;
-use serde::Serialize;
-use serde_json::{Value, json};
 
 /// The role and the group of Mesos clients that present no credentials.
 const MESOS: &str = "stoa:mesos-frameworks";

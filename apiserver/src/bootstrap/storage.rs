@@ -3,12 +3,12 @@
 use jiff::Timestamp;
 use k8s_openapi::Resource;
 use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::json;
 use stoa_manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER};
 use stoa_objects::{keys, metadata};
 use stoa_registry::ids::IdSequence;
 use stoa_registry::kinds::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
 use stoa_registry::staged_txn::StagedTxn;
-use serde_json::json;
 
 /// Plans the class together with the record that it was created, unless that record exists.
 pub(super) fn ensure_default_class(staged: &mut StagedTxn, now: Timestamp, seed: u128) {

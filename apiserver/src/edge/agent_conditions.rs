@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::GROUP;
@@ -9,7 +10,6 @@ use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
-use serde_json::{Value, json};
 
 use super::context::ApiContext;
 use crate::ambient;

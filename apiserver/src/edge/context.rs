@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::rate_limit::TokenRate;
 use futures::FutureExt;
+use stoa_client::rate_limit::TokenRate;
 use stoa_manifests::codec;
 use stoa_manifests::wire::HeartbeatAges;
 use stoa_objects::derived::Derived;

@@ -11,9 +11,9 @@ use axum::response::Response;
 use futures::FutureExt;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use rustls_pki_types::CertificateDer;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::user::{AGENTS, User};
-use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
 use super::audit::AuditRecord;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::codec;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 

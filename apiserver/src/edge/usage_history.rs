@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use stoa_objects::status::StatusError;
-use tokio::sync::{Semaphore, mpsc, oneshot};
 use stoa_usage_history::{UsageHistory, UsageInterval, UsageQuery, UsageWorker};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 pub(crate) use collector::spawn_collector;
 pub(crate) use metered::namespace_uid;

@@ -12,10 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition,
 };
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use stoa_objects::user::User;
 use stoa_objects::webhook::WebhookService;
 use stoa_objects::{keys, object};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use stoa_store::{KvItem, StoreView};
 use tokio::time::timeout;
 

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
 use jiff::Timestamp;
 use stoa_objects::keys;
@@ -12,7 +13,6 @@ use stoa_registry::ids::IdSequence;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::vault::seal::{DataKey, SECRET_BYTES};
 use stoa_registry::write::WriteContext;
-use ring::rand::{SecureRandom, SystemRandom};
 use stoa_store::{KvItem, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::ApiEngine;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::codec;
 use tokio::sync::oneshot;
 
 use super::keyed_locks::FairKeyLocks;

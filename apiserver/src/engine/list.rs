@@ -7,7 +7,9 @@ use stoa_objects::keys;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::selector::Selector;
 use stoa_objects::status::StatusError;
-use stoa_registry::read::{self, ListCursor, ListPage, ListRequest, ListRest, PageScan, ReadRevision};
+use stoa_registry::read::{
+    self, ListCursor, ListPage, ListRequest, ListRest, PageScan, ReadRevision,
+};
 use stoa_store::{KvItem, StoreView};
 
 use super::ApiEngine;

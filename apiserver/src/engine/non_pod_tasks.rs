@@ -5,6 +5,7 @@
 //! may not list the tasks of all namespaces gets the same warning for every node.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{GROUP, Task, VERSION};
 use stoa_manifests::resources::Resources;
 use stoa_objects::keys;
@@ -13,7 +14,6 @@ use stoa_objects::selector::Selector;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, RequestAttributes};
 use stoa_registry::read;
-use serde_json::{Value, json};
 
 use super::ApiEngine;
 use crate::call::{EngineReply, RequestVerb, ResourceCall};

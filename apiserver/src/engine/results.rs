@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::API_VERSION;
 use stoa_objects::object::{ResponseObject, VERSION_BYTES_MAX};
 use stoa_objects::registry::ResourceDescriptor;
@@ -11,7 +12,6 @@ use stoa_objects::{keys, metadata, object};
 use stoa_registry::staged_txn::{PreparedCommit, StagedTxn};
 use stoa_registry::vault::Vault;
 use stoa_registry::verbs::{PlannedResult, ResultBody};
-use serde_json::{Value, json};
 use stoa_store::{KvItem, StoreView, TxnOp};
 
 use crate::call::EngineReply;

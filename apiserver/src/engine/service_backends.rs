@@ -6,11 +6,11 @@ use std::fmt::Debug;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use serde_json::Value;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_objects::{keys, object};
 use stoa_registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
 use stoa_registry::kinds::network::service::ServiceSpecExt;
-use serde_json::Value;
 use stoa_store::StoreView;
 use tokio::io::DuplexStream;
 

@@ -96,8 +96,8 @@ mod workloads;
 
 mod workload_authors;
 
-use stoa_objects::body::{BodyMediaType, RawBody};
 use serde_json::{Value, json};
+use stoa_objects::body::{BodyMediaType, RawBody};
 
 use crate::table::IncludeObject;
 use rig::{EngineFixture, config_map, task};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_objects::body::ParsedBody;
 use stoa_objects::managed::field_manager::FieldManager;
 use stoa_objects::params::{FieldValidation, Params};
@@ -10,7 +11,6 @@ use stoa_objects::user::User;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::{PlannedResult, ResultBody, admit};
 use stoa_registry::write::{ObjectWrite, WriteAction, WriteContext};
-use serde_json::Value;
 
 use super::ApiEngine;
 use super::results::CommittedResult;

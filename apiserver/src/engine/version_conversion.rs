@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::Value;
 use stoa_objects::conversion::{ConversionKey, PendingConversion};
 use stoa_objects::object::ResponseObject;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::ApiEngine;

@@ -5,19 +5,21 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::edge::dialler::DialledStream;
-use stoa_client::edge::outgoing::{self, OutgoingClient, OutgoingDialFn, OutgoingError, ServerTrust};
 use http::{Request, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use rustls::ClientConfig;
+use serde_json::Value;
+use stoa_client::edge::dialler::DialledStream;
+use stoa_client::edge::outgoing::{
+    self, OutgoingClient, OutgoingDialFn, OutgoingError, ServerTrust,
+};
 use stoa_manifests::value_budget::{self, VALUES_MAX};
 use stoa_objects::conversion;
 use stoa_objects::status::StatusError;
 use stoa_objects::webhook::{WebhookClientConfig, WebhookService};
 use stoa_registry::admission::review;
 use stoa_registry::admission::webhook_calls::{WebhookCall, WebhookCallKey, WebhookResult};
-use rustls::ClientConfig;
-use serde_json::Value;
 use stoa_store::ReplicatedStore;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use stoa_client::transaction::AVOID_SLOW_WEBHOOKS;
 use futures::future::join;
 use jiff::Timestamp;
+use stoa_client::transaction::AVOID_SLOW_WEBHOOKS;
 use stoa_manifests::kinds::RunTerms;
 use stoa_objects::conversion::PendingConversion;
 use stoa_objects::keys;

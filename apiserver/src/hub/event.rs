@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::selector::Selector;
 use stoa_objects::selector::field_index::stored_value;
 use stoa_objects::{keys, object};
-use serde_json::Value;
 use stoa_store::{KeyChange, KvItem, Revision};
 
 /// The type of a watch event.
@@ -175,8 +175,8 @@ pub(crate) fn frame(kind: &str, object: impl FnOnce(&mut Vec<u8>)) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use stoa_objects::registry::ResourceDescriptor;
     use serde_json::json;
+    use stoa_objects::registry::ResourceDescriptor;
 
     fn item(agent: &str, revision: u64) -> KvItem {
         let object = json!({

@@ -4,12 +4,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize, Serializer};
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::resources::{ResourceList, Resources};
 use stoa_objects::{keys, object};
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize, Serializer};
 use stoa_store::KvItem;
 
 use super::tasks::{TaskSums, TileAmounts, tile_amounts};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Event;
-use stoa_objects::object;
 use serde::Serialize;
+use stoa_objects::object;
 use stoa_store::{Revision, StoreView};
 
 use crate::object_index::ChangedKeys;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
 use stoa_manifests::entitlement::{WeightedPool, entitlements};
 use stoa_manifests::kinds::ResourcePool;
 use stoa_manifests::resources::{Milli, Ratio, ResourceList, Resources};
 use stoa_objects::object;
-use serde::Serialize;
 use stoa_store::KvItem;
 
 use crate::object_index::ObjectIndex;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{CPUS, GPUS, MEM, ResourceList, Resources};
 use stoa_objects::{keys, object};
-use serde::{Deserialize, Serialize};
 use stoa_store::KvItem;
 
 use crate::cluster_counts::{CountedKind, CountedObject};

@@ -1,7 +1,7 @@
 //! Tests the sums of the overview.
 
-use stoa_objects::{keys, object};
 use serde_json::{Value, json};
+use stoa_objects::{keys, object};
 use stoa_store::KvItem;
 
 use super::agents::{AgentChanges, AgentIndex, AgentTile};

@@ -2,18 +2,18 @@
 
 use std::fmt;
 
-use stoa_client::clock::Validity;
-use stoa_manifests::names;
-use stoa_manifests::token::{JoinRole, JoinToken};
-use stoa_objects::user::{AGENTS, MASTERS, SERVERS};
+use aws_lc_rs::{digest, hmac};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams, DnType,
     ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
     SerialNumber,
 };
-use ring::{digest, hmac};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use stoa_client::clock::Validity;
+use stoa_manifests::names;
+use stoa_manifests::token::{JoinRole, JoinToken};
+use stoa_objects::user::{AGENTS, MASTERS, SERVERS};
 
 use super::PkiError;
 use super::dates::{DAY_S, dated_serial, first_ca_start_s};

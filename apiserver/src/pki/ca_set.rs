@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rustls_pki_types::CertificateDer;
 use stoa_manifests::token::JoinRole;
 use stoa_objects::user::{AGENTS, SERVERS};
-use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
 use super::tls::is_issued_by;

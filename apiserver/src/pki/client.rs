@@ -93,9 +93,9 @@ mod tests {
     use super::*;
     use crate::pki::user_of;
     use rcgen::KeyPair;
-    use stoa_registry::csr_pem::check_certificates;
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
+    use stoa_registry::csr_pem::check_certificates;
 
     const NOW_S: u64 = 1_800_000_000;
 

@@ -1,10 +1,10 @@
 //! Keys of other types than the CA's own.
 
+use aws_lc_rs::hmac;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use ring::hmac;
 use rsa::PrivateKey;
 use rsa::pkcs8::EncodePrivateKey;
 

@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-pub use stoa_client::kubeconfig::SERVERS_EXTENSION;
 use serde_json::{Value, json};
+pub use stoa_client::kubeconfig::SERVERS_EXTENSION;
 
 use super::{CertAndKey, ClusterCa};
 

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use stoa_objects::user::SERVERS;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -16,6 +15,7 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use stoa_objects::user::SERVERS;
 use tokio::sync::watch;
 
 use super::tls::provider;

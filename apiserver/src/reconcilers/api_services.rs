@@ -12,9 +12,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition,
 };
+use serde_json::{Value, json};
 use stoa_objects::object;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, ReconcilerQueue, StoreReconciler, put};

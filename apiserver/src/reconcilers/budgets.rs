@@ -9,6 +9,7 @@ use futures::FutureExt;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::selector::matches_labels;
 use stoa_manifests::wire::DESIRED_CUSTOM_REPLICAS;
@@ -19,7 +20,6 @@ use stoa_objects::{keys, metadata, object};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::scale;
 use stoa_registry::write::WriteContext;
-use serde_json::{Value, json};
 use stoa_store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};

@@ -70,8 +70,8 @@ impl StoreReconciler for LogTailCollector {
 
 #[cfg(test)]
 mod tests {
-    use stoa_objects::keys;
     use serde_json::json;
+    use stoa_objects::keys;
 
     use super::*;
     use crate::engine::tests::rig::EngineFixture;

@@ -2,12 +2,12 @@
 //!
 //! The cluster has one API endpoint, and no extension server responds.
 
-use stoa_manifests::accept::LaunchVerdict;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::ready;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use stoa_manifests::accept::LaunchVerdict;
 
 use futures::FutureExt;
 use futures::executor::block_on;

@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 
 use futures::FutureExt;
+use serde_json::{Value, json};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata, object};
-use serde_json::{Value, json};
 use stoa_store::StoreView;
 
 use super::api_services::{AUTHENTICATION_CONFIG_MAP, authentication_data};

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use serde_json::{Value, json};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::rbac::{GROUP, PolicyRule, RbacIndex};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::fields;
 use stoa_registry::write::WriteContext;
-use serde_json::{Value, json};
 use stoa_store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};

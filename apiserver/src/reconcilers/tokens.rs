@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use serde_json::Value;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::{keys, metadata, object};
 use stoa_registry::kinds::secret::token::{self, store_token};
@@ -12,7 +13,6 @@ use stoa_registry::plugins::login;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::delete;
 use stoa_registry::write::{ObjectWrite, Options, WriteContext};
-use serde_json::Value;
 use stoa_store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};

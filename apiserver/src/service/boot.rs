@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::token::JoinRole;
@@ -11,7 +12,6 @@ use stoa_manifests::wire::JoinRequest;
 use stoa_registry::service_ranges::API_SERVICE;
 use stoa_registry::vault::roots::RootKeys;
 use stoa_registry::vault::{self, Vault};
-use serde::{Deserialize, Serialize};
 use stoa_store::{PeerTls, ReplicatedStore};
 
 use super::listeners::{BoundListeners, dialable_host, hostname};

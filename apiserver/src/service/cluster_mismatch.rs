@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use stoa_client::edge::dialler;
-use stoa_client::edge::join::server_host_port;
 use http::{Request, header};
-use stoa_manifests::codec;
 use rustls::{CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
+use stoa_client::edge::dialler;
+use stoa_client::edge::join::server_host_port;
+use stoa_manifests::codec;
 use stoa_store::{NodeId, RaftMember, ReplicatedStore};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{API_VERSION, GROUP};
 use stoa_objects::{keys, metadata, object, partial};
 use stoa_registry::event_fields::EventFields;
 use stoa_registry::service_ranges::API_SERVICE;
-use serde_json::{Value, json};
 
 use crate::ambient;
 use crate::call::RequestVerb;

@@ -1,12 +1,12 @@
 //! Stores the Pod range of the first leader. From then on it is cluster state, and the flags of a
 //! replica cannot change it.
 
+use serde_json::json;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork, PodNetworkSpec};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::read::ReadRevision;
-use serde_json::json;
 
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;

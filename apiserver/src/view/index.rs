@@ -6,9 +6,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use stoa_objects::{keys, object};
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::{ViewQuery, ViewSort, ViewWindow, order};

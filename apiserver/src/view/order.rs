@@ -2,10 +2,10 @@
 //! then texts.
 
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_manifests::duration::Span;
 use stoa_manifests::resources::Milli;
 use stoa_objects::registry::{Column, ColumnSource};
-use serde_json::Value;
 
 const EMPTY: u8 = 0;
 const NUMBER: u8 = 1;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_apiserver::AuditOptions;
 use stoa_apiserver::audit::AuditPolicy;
-use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, raw};
 

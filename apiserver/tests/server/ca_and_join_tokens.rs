@@ -1,9 +1,9 @@
 //! CA rotation on a running cluster, and server join tokens, which hand out the CA key.
 
+use serde_json::{Value, json};
 use stoa_apiserver::pki::ClusterCa;
 use stoa_apiserver::{Options, ServerBootstrap, Service};
 use stoa_manifests::data_version::DataVersion;
-use serde_json::{Value, json};
 
 use crate::rig::{TIMEOUT, TestApiServer, raw};
 

@@ -1,12 +1,12 @@
 //! CertificateSigningRequests: who may create, approve and sign them, and what the certificate
 //! allows. Also the default objects of every namespace.
 
-use stoa_apiserver::pki::{CertAndKey, kubeconfig};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::{CertAndKey, kubeconfig};
 
 use crate::rig::{TestApiServer, raw, wait_until};
 

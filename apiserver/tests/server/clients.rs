@@ -1,10 +1,10 @@
 //! kube-rs and raw requests: verbs, media types, identities, members, restart.
 
-use stoa_apiserver::pki::CertSubject;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
-use stoa_manifests::kinds::{Agent, Framework, Task};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
+use stoa_manifests::kinds::{Agent, Framework, Task};
 
 use crate::rig::{TIMEOUT, TestApiServer, framework, heartbeat_body, raw, task, wait_until};
 

@@ -1,7 +1,7 @@
 //! Servers that restart with another `--join` or `--initial-cluster` than at their first start.
 
-use stoa_apiserver::ServerBootstrap;
 use serde_json::{Value, json};
+use stoa_apiserver::ServerBootstrap;
 use tokio::net::TcpSocket;
 
 use crate::rig::{TIMEOUT, TestApiServer, raw};

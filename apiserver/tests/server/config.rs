@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_apiserver::AuditOptions;
 use stoa_apiserver::audit::AuditPolicy;
 use stoa_apiserver::pki::CertSubject;
 use stoa_manifests::wire::{ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
-use serde_json::{Value, json};
 
 use crate::logs::bind_task;
 use crate::rig::{TestApiServer, framework, raw, task};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
 use stoa_apiserver::audit::AuditPolicy;
 use stoa_apiserver::pki::CertSubject;
 use stoa_apiserver::{AuditOptions, Options, Service};
-use http_body_util::BodyExt;
-use serde_json::{Value, json};
 
 use crate::reauthorization::{assert_ends, create, grant_view, watch};
 use crate::revocations::{certificate, revoke};

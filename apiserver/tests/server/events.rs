@@ -1,12 +1,12 @@
 //! core/v1 and events.k8s.io/v1: two views of the same events.
 
-use stoa_apiserver::pki::CertSubject;
 use k8s_openapi::api::core::v1::{ConfigMap, Event as CoreEvent};
 use k8s_openapi::api::events::v1::Event as NewEvent;
 use kube::Resource;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 
 use crate::rig::{TestApiServer, framework, raw, task};
 use crate::watches::WatchLineReader;

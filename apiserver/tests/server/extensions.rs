@@ -28,7 +28,7 @@ fn serve(
     respond: impl Fn(&http::Request<Incoming>) -> Value + Send + Sync + 'static,
 ) -> String {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let clients = client_ca.map_or_else(WebPkiClientVerifier::no_client_auth, |pem| {
         let mut roots = RootCertStore::empty();
         roots

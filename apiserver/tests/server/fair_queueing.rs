@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use stoa_apiserver::fair::FairQueueLimits;
-use stoa_client::rate_limit::TokenRate;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde_json::json;
+use stoa_apiserver::fair::FairQueueLimits;
+use stoa_client::rate_limit::TokenRate;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -1,9 +1,9 @@
 //! Anonymous clients, forged credentials and floods of garbage are rejected without affecting other
 //! clients.
 
-use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa, kubeconfig};
 use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa, kubeconfig};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 

@@ -1,13 +1,13 @@
 //! Forged, expired and revoked credentials of every kind are rejected for every request, even on
 //! paths that anonymous clients may use.
 
-use stoa_apiserver::authn::jws::Signer;
-use stoa_apiserver::pki::{CertAndKey, ClusterCa};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use stoa_manifests::token::{JoinRole, JoinToken};
 use serde_json::{Value, json};
+use stoa_apiserver::authn::jws::Signer;
+use stoa_apiserver::pki::{CertAndKey, ClusterCa};
+use stoa_manifests::token::{JoinRole, JoinToken};
 
 use crate::revocations::{certificate, revoke};
 use crate::rig::{TestApiServer, now_s, raw};

@@ -1,9 +1,9 @@
 //! Joining as an agent: which key owns a name.
 
-use stoa_apiserver::pki::{CertAndKey, ClusterCa, kubeconfig};
 use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::{CertAndKey, ClusterCa, kubeconfig};
 
 use crate::rig::{TestApiServer, heartbeat_body, raw};
 

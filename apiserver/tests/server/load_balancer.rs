@@ -1,8 +1,8 @@
 //! `--load-balancer`: the cluster keeps the address, and its servers hand it out.
 
-use stoa_apiserver::ServerBootstrap;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
+use stoa_apiserver::ServerBootstrap;
 use tempfile::TempDir;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};

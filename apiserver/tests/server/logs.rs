@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use stoa_apiserver::pki::{self, CertSubject};
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use stoa_manifests::kinds::{Agent, Framework, Task};
 use serde_json::json;
+use stoa_apiserver::pki::{self, CertSubject};
+use stoa_manifests::kinds::{Agent, Framework, Task};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;

@@ -10,8 +10,8 @@ mod slow;
 mod smuggling;
 mod streams;
 
-use stoa_apiserver::{Options, pki::CertSubject};
 use serde_json::{Value, json};
+use stoa_apiserver::{Options, pki::CertSubject};
 
 use crate::raw_client::{RawDialer, RawResponses};
 use crate::rig::{TestApiServer, create_namespace, raw};

@@ -1,8 +1,8 @@
 //! RBAC through the whole server: a user without permissions is rejected everywhere, and a tenant
 //! is confined to their namespace.
 
-use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 
 use crate::rig::{TestApiServer, create_namespace, framework, raw, task};
 

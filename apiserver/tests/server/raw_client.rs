@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use stoa_apiserver::pki::{CertAndKey, CertSubject};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::ServerName;
+use stoa_apiserver::pki::{CertAndKey, CertSubject};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
@@ -28,7 +28,7 @@ impl RawDialer {
     pub(crate) fn with_certificate(server: &TestApiServer, pair: Option<&CertAndKey>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(server.ca().certificate().clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

@@ -1,9 +1,9 @@
 //! An open watch ends when its permission does: by credential, role, agent name, impersonation or
 //! expiry.
 
-use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 
 use crate::revocations::{certificate, revoke};
 use crate::rig::{TestApiServer, now_s, raw};

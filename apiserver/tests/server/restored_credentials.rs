@@ -1,9 +1,9 @@
 //! A restore brings no revoked credential back, and locks out neither agents nor the administrator.
 
+use serde_json::{Value, json};
 use stoa_apiserver::backup;
 use stoa_apiserver::pki::CertSubject;
 use stoa_manifests::token::JoinRole;
-use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, heartbeat_body, now_s, raw};
 use crate::snapshots::{download, restore_target};

@@ -1,7 +1,7 @@
 //! Review resources are evaluated and listed in discovery, but never stored.
 
-use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 
 use crate::rig::{TestApiServer, raw};
 

@@ -1,9 +1,9 @@
 //! Revocations: a revoked credential is rejected on every replica, on open and on new connections,
 //! and other credentials are unaffected.
 
-use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa, cert_identity};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa, cert_identity};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;

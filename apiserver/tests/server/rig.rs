@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_apiserver::pki::{CertAndKey, ClusterCa};
-use stoa_apiserver::{ApiLimits, Handle, Options, ServerBootstrap, ServerRunError, Service};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::{CertAndKey, ClusterCa};
+use stoa_apiserver::{ApiLimits, Handle, Options, ServerBootstrap, ServerRunError, Service};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -123,7 +123,10 @@ impl TestApiServer {
     }
 
     /// A client with a certificate for this subject.
-    pub(crate) async fn as_subject(&self, subject: &stoa_apiserver::pki::CertSubject) -> kube::Client {
+    pub(crate) async fn as_subject(
+        &self,
+        subject: &stoa_apiserver::pki::CertSubject,
+    ) -> kube::Client {
         let pair = self.ca().issue(subject, &[], now_s()).unwrap();
         self.with_pair(&pair).await
     }

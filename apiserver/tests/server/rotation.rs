@@ -1,9 +1,9 @@
 //! CA rotation: who lacks the new CA, and that a retired one stays retired.
 
-use stoa_apiserver::pki::{CaRotation, CaRotationStage, CertAndKey, CertSubject};
 use http_body_util::BodyExt;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::{CaRotation, CaRotationStage, CertAndKey, CertSubject};
 
 use crate::ca_and_join_tokens::wait_for_stage;
 use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_apiserver::pki::CertSubject;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 
 use crate::rig::{TIMEOUT, TestApiServer, raw};
 

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use http_body_util::BodyExt;
+use serde_json::json;
 use stoa_apiserver::SnapshotSchedule;
 use stoa_apiserver::backup::{self, KeyDirs, RestoreTarget, SnapshotError, SnapshotKeySource};
 use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
-use http_body_util::BodyExt;
-use serde_json::json;
 
 use crate::joins::join;
 use crate::rig::{TestApiServer, framework, now_s, raw, wait_until};

@@ -7,10 +7,10 @@ mod transactions;
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_apiserver::AuditOptions;
 use stoa_apiserver::audit::AuditPolicy;
 use stoa_apiserver::pki::CertSubject;
-use serde_json::{Value, json};
 
 use crate::rig::{TestApiServer, create_namespace, raw};
 

@@ -1,8 +1,8 @@
 //! An operator finds and throttles a user through another server than the one that it uses.
 
+use serde_json::json;
 use stoa_manifests::client_load::ServerLoadList;
 use stoa_manifests::codec;
-use serde_json::json;
 
 use crate::revocations::certificate;
 use crate::rig::{TIMEOUT, TestApiServer, raw};

@@ -1,12 +1,12 @@
 //! Bearer tokens through the whole server: which user they authenticate, and when they stop being
 //! valid.
 
-use stoa_apiserver::authn::jws::Signer;
-use stoa_apiserver::pki::ClusterCa;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rsa::pkcs8::EncodePrivateKey;
 use serde_json::{Value, json};
+use stoa_apiserver::authn::jws::Signer;
+use stoa_apiserver::pki::ClusterCa;
 
 use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
 

@@ -1,7 +1,7 @@
 //! Agent tunnels: who may open one, which requests it carries, and how it ends.
 
-use stoa_apiserver::pki::CertSubject;
 use serde_json::json;
+use stoa_apiserver::pki::CertSubject;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use stoa_apiserver::{Options, ServerStartError, Service};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use stoa_apiserver::{Options, ServerStartError, Service};
 
 use crate::rig::{TestApiServer, raw};
 

@@ -3,8 +3,8 @@
 
 use futures::{AsyncBufReadExt, StreamExt, TryStreamExt};
 use kube::api::{Api, PostParams};
-use stoa_manifests::kinds::Framework;
 use serde_json::{Value, json};
+use stoa_manifests::kinds::Framework;
 
 use crate::rig::{TIMEOUT, TestApiServer, framework, raw, task};
 

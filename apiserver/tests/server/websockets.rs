@@ -1,8 +1,8 @@
 //! Watches over WebSocket: one text frame per event, replies to pings, and a proper close.
 
-use stoa_apiserver::pki::CertSubject;
 use futures::{SinkExt, StreamExt};
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;

@@ -29,12 +29,12 @@ pub(crate) mod storage;
 pub(crate) mod webhook;
 pub mod workload;
 
-use stoa_health::{Health, UnmetDependency};
 use jiff::Timestamp;
+use serde_json::Value;
+use stoa_health::{Health, UnmetDependency};
 use stoa_manifests::explain::{Cause, Explanation, Refused};
 use stoa_manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use stoa_manifests::lifecycle::{TaskState, is_outdated, should_retry};
-use serde_json::Value;
 
 use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
 use crate::outline::ObjectOutline;

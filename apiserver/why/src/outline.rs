@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::codec::or_default;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::lifecycle::TaskState;
-use serde::Deserialize;
-use serde_json::Value;
 
 /// The nested lists of conditions that are read of one object. A Gateway has up to 64 listeners.
 const NESTED_LISTS_MAX: usize = 64;

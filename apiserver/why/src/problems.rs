@@ -9,7 +9,6 @@ mod quotas;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_health::{Health, HealthLevel};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhook;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -18,9 +17,10 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use stoa_health::{Health, HealthLevel};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::submitter::ACCOUNT_MISSING;
-use serde::{Deserialize, Serialize};
 
 use self::certificates::SecretUsers;
 pub use self::counts::ProblemCount;
@@ -249,7 +249,8 @@ impl ProblemGroups {
             };
             // The Job that has succeeded since may be deleted already.
             let failed_at = failure.last_transition_time.as_ref();
-            let failed_at = failed_at.filter(|time| !stoa_health::is_from_the_future(time.0, self.now));
+            let failed_at =
+                failed_at.filter(|time| !stoa_health::is_from_the_future(time.0, self.now));
             if successes
                 .get(&owner.uid)
                 .is_some_and(|at| at.as_ref() > failed_at)

@@ -8,9 +8,9 @@ mod tests;
 pub(crate) mod timeline;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::ResourcePool;
 use stoa_manifests::resources::{ResourceList, Resources};
-use serde::{Deserialize, Serialize};
 
 use self::timeline::AgentTimelines;
 

@@ -6,9 +6,9 @@ mod rendered;
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use stoa_health::HealthLevel;
 use stoa_manifests::kinds::API_VERSION;
-use serde::{Deserialize, Serialize};
 
 pub(crate) use self::links::LinkTargets;
 pub use self::links::WhyReference;

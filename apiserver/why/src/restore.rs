@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
+use serde::Serialize;
 use stoa_manifests::kinds::recovery::RecoveryStatus;
 use stoa_manifests::kinds::{Agent, VolumeObject, VolumePhase};
 use stoa_manifests::{restore, storage};
-use serde::Serialize;
 
 /// A Volume, an Agent or the older credentials, which wait for an operator's decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

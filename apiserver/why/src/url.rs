@@ -1,7 +1,7 @@
 //! Percent-encoding of API paths and queries.
 
-pub use stoa_client::path_segment;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+pub use stoa_client::path_segment;
 
 /// The bytes that are percent-encoded in a query value: all but RFC 3986's unreserved characters.
 const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC

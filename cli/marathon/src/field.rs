@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_manifests::decode::closest_name;
 use serde_json::Value;
+use stoa_manifests::decode::closest_name;
 
 /// An error or warning about one field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -73,7 +73,10 @@ pub(crate) fn path_name(path: &str) -> String {
     let path = path.trim_matches('/');
     let name = path.replace('/', "--");
     let is_ambiguous = ["--", "-/", "/-"].iter().any(|part| path.contains(part));
-    if !is_ambiguous && name.len() <= NAME_MAX && stoa_manifests::names::dns1035_label(&name).is_none() {
+    if !is_ambiguous
+        && name.len() <= NAME_MAX
+        && stoa_manifests::names::dns1035_label(&name).is_none()
+    {
         return name;
     }
     let mut start = hyphenated(&name);

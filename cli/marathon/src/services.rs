@@ -10,8 +10,8 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use stoa_manifests::names;
 use serde_json::{Value, json};
+use stoa_manifests::names;
 
 use crate::field::SourceField;
 use crate::ports::{ConvertedPort, PodPorts};

@@ -1,8 +1,8 @@
 //! Runs the cases of `cases.txt`, and checks that no damaged input panics.
 
+use serde_json::{Value, json};
 use stoa_manifests::decode::{parse_value, parse_verbatim};
 use stoa_manifests::jsonpath::JsonPathTemplate;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::name::path_name;

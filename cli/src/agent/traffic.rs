@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use stoa_agent::{DnsConfig, IngressConfig};
 use ipnet::IpNet;
+use stoa_agent::{DnsConfig, IngressConfig};
 
 use crate::exit::{CliError, CliResult};
 

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use stoa_apiserver::apply_order::admission_inputs;
-use stoa_client::{ApiRequestError, FailureStatus};
 use futures::StreamExt;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use serde_json::Value;
+use stoa_apiserver::apply_order::admission_inputs;
+use stoa_client::{ApiRequestError, FailureStatus};
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::{codec, schema};
-use serde_json::Value;
 
 use super::{
     ApplyAction, BATCH_MAX, CONCURRENCY, Options, PreparedObject, RBAC_GROUP, managed_fields,

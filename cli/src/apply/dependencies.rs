@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_apiserver::apply_order::is_workload;
 use serde_json::Value;
+use stoa_apiserver::apply_order::is_workload;
 use tokio::time::Instant;
 
 use super::{Applied, PreparedObject};

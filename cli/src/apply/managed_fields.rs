@@ -1,8 +1,8 @@
 //! Migrates field ownership (`managedFields`) from client-side to server-side apply. No I/O.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
-use stoa_objects::strategic::three_way;
 use serde_json::Value;
+use stoa_objects::strategic::three_way;
 
 use crate::header::object_meta;
 

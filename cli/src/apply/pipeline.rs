@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::dependency::{self, After, WorkKind, WorkRef};
 use stoa_manifests::kinds::{API_VERSION, Task, TaskGroup};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::AFTER_EACH_ANNOTATION;
-use serde_json::Value;
 
 use super::{Applied, ApplyAction, CONCURRENCY, dependencies, prepare, single};
 use crate::cluster::ClusterConnection;

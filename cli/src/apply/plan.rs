@@ -1,12 +1,12 @@
 //! Decides which operation of a transaction applies each object, and whether they fit into one.
 
-use stoa_client::{ApiRequestError, FailureStatus};
 use futures::StreamExt;
+use serde_json::Value;
+use stoa_client::{ApiRequestError, FailureStatus};
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::registry::builtin::admission;
 use stoa_objects::strategic::three_way;
-use serde_json::Value;
 
 use super::{Applied, CONCURRENCY, Options, PreparedObject, managed_fields, single};
 use crate::cluster::ClusterConnection;

@@ -1,10 +1,10 @@
 //! Decides whether a rejected transaction is final, or may succeed as several requests.
 
-use stoa_client::{ApiRequestError, FailureStatus};
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, UserInfo};
 use k8s_openapi::api::rbac::v1::Subject;
-use stoa_manifests::codec;
 use serde_json::json;
+use stoa_client::{ApiRequestError, FailureStatus};
+use stoa_manifests::codec;
 
 use super::{Options, PreparedObject, RBAC_GROUP, single};
 use crate::cluster::{CliRequest, ClusterConnection};

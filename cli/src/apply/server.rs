@@ -1,8 +1,8 @@
 //! Server-side apply: the server merges the object and tracks field ownership.
 
+use serde_json::{Value, json};
 use stoa_client::ApiRequestError;
 use stoa_objects::strategic::three_way;
-use serde_json::{Value, json};
 
 use super::single::{self, with_write_params};
 use super::{Applied, Options, PreparedObject, managed_fields};

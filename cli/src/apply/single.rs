@@ -1,8 +1,8 @@
 //! Applies one object: create, or a three-way merge.
 
+use serde_json::Value;
 use stoa_client::ApiRequestError;
 use stoa_objects::strategic::three_way;
-use serde_json::Value;
 
 use super::{Applied, Options, PreparedObject, managed_fields, server};
 use crate::cluster::{CliRequest, ClusterConnection, with_query, without_hint};

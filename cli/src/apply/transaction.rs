@@ -94,8 +94,8 @@ fn unknown(cluster: &ClusterConnection, unresolved: UnresolvedTransaction) -> Tr
 
 #[cfg(test)]
 mod tests {
-    use stoa_client::edge::failover::ServerEndpoint;
     use serde_json::{Value, json};
+    use stoa_client::edge::failover::ServerEndpoint;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 

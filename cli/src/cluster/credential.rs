@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::sync::Once;
 
-use stoa_apiserver::CredentialOwner;
-use stoa_apiserver::pki::user_name_of_pem;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use stoa_client::clock::{Validity, describe_end};
 use kube::config::AuthInfo;
-use stoa_manifests::codec;
 use serde::Deserialize;
+use stoa_apiserver::CredentialOwner;
+use stoa_apiserver::pki::user_name_of_pem;
+use stoa_client::clock::{Validity, describe_end};
+use stoa_manifests::codec;
 
 use crate::{ambient, output};
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use stoa_client::Api;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::Value;
+use stoa_client::Api;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{API_VERSION, Reservation, ReservationStatus, StoaKindInfo};
 use stoa_manifests::{storage, validate};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::apply::{self, Applied, Options};

@@ -8,9 +8,9 @@ mod throttle;
 use clap::Subcommand;
 use k8s_openapi::api::authentication::v1::{SelfSubjectReviewStatus, UserInfo};
 use k8s_openapi::api::authorization::v1::{SubjectAccessReviewStatus, SubjectRulesReviewStatus};
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::GROUP;
-use serde_json::{Value, json};
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::connect::ConnectionFlags;

@@ -6,10 +6,10 @@ mod plan;
 use std::time::Duration;
 
 use kube::ResourceExt;
+use serde_json::Value;
 use stoa_manifests::dependency::{WorkKind, WorkRef};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::workload::{IndexSet, JOB_NAME_LABEL};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use self::plan::CancelTarget;

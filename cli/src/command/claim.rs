@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use stoa_client::ApiRequestError;
 use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDOUT};
 use stoa_client::edge::socket::WebSocketReader;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

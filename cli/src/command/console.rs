@@ -6,10 +6,10 @@ use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use stoa_apiserver::authn::session::{ConsoleLink, ConsoleSession};
 use http::Uri;
-use stoa_manifests::codec;
 use serde_json::json;
+use stoa_apiserver::authn::session::{ConsoleLink, ConsoleSession};
+use stoa_manifests::codec;
 use tokio::net::TcpStream;
 
 use crate::cluster::{self, CliRequest, ClusterConnection};

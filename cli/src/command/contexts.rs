@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use kube::config::{Context, Kubeconfig, NamedContext};
-use stoa_manifests::{codec, decode};
 use serde_json::{Value, json};
+use stoa_manifests::{codec, decode};
 
 use crate::ambient;
 use crate::connect::ConnectionFlags;

@@ -39,6 +39,9 @@ pub(crate) fn run(args: &Args) -> CliResult {
         return form.print(&format::list(&objects), "");
     }
     objects.iter().try_for_each(output::make_private_for)?;
-    let documents: Vec<_> = objects.iter().map(stoa_manifests::decode::to_yaml).collect();
+    let documents: Vec<_> = objects
+        .iter()
+        .map(stoa_manifests::decode::to_yaml)
+        .collect();
     output::raw(documents.join("---\n").as_bytes())
 }

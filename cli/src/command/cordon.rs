@@ -1,8 +1,8 @@
 //! `stoa cordon` and `stoa uncordon`.
 
 use jiff::Timestamp;
-use stoa_manifests::kinds::agent::{Agent, AgentSpec, Maintenance};
 use serde_json::{Value, json};
+use stoa_manifests::kinds::agent::{Agent, AgentSpec, Maintenance};
 
 use crate::ambient::now;
 use crate::apply::MERGE_PATCH;

@@ -11,8 +11,8 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
-use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use futures::future::Either;
+use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
 use stoa_controllers::core::{ControllerCore, CoreSettings};
 use stoa_controllers::defrag::{DefragPlan, DefragSearch};
 use stoa_controllers::event::Event;
 use stoa_controllers::model::{CachedTask, ResourceType};
 use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
-use serde_json::Value;
 
 use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Map, Value};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::Task;
 use stoa_objects::metadata::LAST_APPLIED;
-use serde_json::{Map, Value};
 use stoa_why::explain;
 
 use super::events;

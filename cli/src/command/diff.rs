@@ -1,8 +1,8 @@
 //! `stoa diff`: a unified diff between the live objects and a server-side dry run of applying the
 //! manifests.
 
-use stoa_objects::strategic::three_way;
 use serde_json::Value;
+use stoa_objects::strategic::three_way;
 
 use crate::apply::{self, ApplyAction, Options};
 use crate::connect::ConnectionFlags;

@@ -4,10 +4,10 @@ mod losses;
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::agent::{Agent, DRAINED};
-use serde_json::json;
 
 use super::cordon::read_agents;
 use crate::apply::MERGE_PATCH;

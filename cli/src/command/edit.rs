@@ -5,9 +5,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
 
+use serde_json::{Map, Value};
 use stoa_manifests::decode;
 use stoa_objects::strategic::three_way::merge_patch;
-use serde_json::{Map, Value};
 
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};

@@ -1,10 +1,10 @@
 //! `stoa events`, and the Events section of `stoa describe`.
 
-use stoa_client::ListWatchUpdate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::codec;
 
 use crate::cluster::{CliRequest, ClusterConnection, JSON, path_segment};
 use crate::connect::ConnectionFlags;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use kube::core::GroupVersionKind;
-use stoa_manifests::codec::or_default;
 use serde::Deserialize;
+use stoa_manifests::codec::or_default;
 
 use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;

@@ -7,10 +7,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stoa_client::channel::ChannelFrame;
-use stoa_client::edge::socket::{WebSocketReader, WebSocketWriter};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use stoa_client::channel::ChannelFrame;
+use stoa_client::edge::socket::{WebSocketReader, WebSocketWriter};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};

@@ -7,8 +7,8 @@ mod format;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use stoa_manifests::jsonpath::JsonPathExpr;
 use serde_json::Value;
+use stoa_manifests::jsonpath::JsonPathExpr;
 use tokio::time::timeout;
 
 use self::format::{GetFormat, sort_by};
@@ -117,7 +117,8 @@ async fn print_raw(cluster: &ClusterConnection, path: &str) -> CliResult {
     if !path.starts_with('/') {
         return Err(CliError::usage("the path of --raw must start with /"));
     }
-    if path == stoa_apiserver::backup::PATH || path.split(['/', '?']).any(|part| part == "secrets") {
+    if path == stoa_apiserver::backup::PATH || path.split(['/', '?']).any(|part| part == "secrets")
+    {
         output::make_private()?;
     }
     let body = cluster.stream(path).await;

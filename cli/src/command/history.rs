@@ -4,11 +4,11 @@ pub(super) mod displaced;
 pub(super) mod last_run;
 mod run_set;
 
-use stoa_client::ApiRequestError;
 use futures::StreamExt;
 use http::Response;
 use kube::ResourceExt;
 use kube::client::Body;
+use stoa_client::ApiRequestError;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::kinds::{API_VERSION, Task};
 use stoa_manifests::workload::IndexSet;

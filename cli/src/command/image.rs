@@ -6,13 +6,13 @@ mod outdated;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_image::loaded::{LoadedImage, LoadedImageList, full_name as full_image_name};
 use clap::Subcommand;
 use futures::future::join_all;
 use kube::ResourceExt;
+use serde_json::Value;
+use stoa_image::loaded::{LoadedImage, LoadedImageList, full_name as full_image_name};
 use stoa_manifests::kinds::{Agent, AgentPhase};
 use stoa_manifests::wire::ArchivedImage;
-use serde_json::Value;
 
 use super::top::format_size;
 use crate::cluster::{CliRequest, ClusterConnection, decode, items, path_segment, with_query};

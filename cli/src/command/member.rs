@@ -2,10 +2,10 @@
 
 mod recover;
 
-use stoa_apiserver::{ListedSplit, MemberVote, SplitDecision, SplitSide, VoterCount};
 use clap::{Subcommand, ValueEnum};
-use stoa_client::ApiRequestError;
 use serde_json::{Value, json};
+use stoa_apiserver::{ListedSplit, MemberVote, SplitDecision, SplitSide, VoterCount};
+use stoa_client::ApiRequestError;
 
 use crate::cluster::{CliRequest, decode, without_hint};
 use crate::connect::ConnectionFlags;

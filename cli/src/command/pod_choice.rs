@@ -6,11 +6,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Service};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::time::Instant;
 use stoa_why::Diagnosis;
 use stoa_why::explain::service::format_labels;
 use stoa_why::explain::workload::is_ready;
 use stoa_why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+use tokio::time::Instant;
 
 use super::task_paths::TaskPaths;
 use super::task_stream::{POD_KINDS, parse_task_name};

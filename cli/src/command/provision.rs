@@ -4,12 +4,12 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::decode::parse_value;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AgentGroup;
 use stoa_provisioner::edge::{HostProvider, Lender, ProvisionOptions};
-use serde_json::{Value, json};
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;

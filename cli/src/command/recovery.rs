@@ -2,10 +2,10 @@
 
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::Event;
+use serde_json::json;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::recovery::{RecoveryState, RecoveryStateSpec, RecoveryStatus};
 use stoa_manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
-use serde_json::json;
 use stoa_why::restore::{DifferenceState, RestoreDifference};
 
 use crate::apply::MERGE_PATCH;

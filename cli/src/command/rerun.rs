@@ -7,12 +7,12 @@ mod later_steps;
 mod submission;
 
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::{Value, json};
 use stoa_manifests::dependency::{WorkKind, WorkRef};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::submission::{SealedVariables, Submission};
 use stoa_manifests::kinds::{Task, TaskGroup};
 use stoa_manifests::workload::{RERUN_ANNOTATION, is_array};
-use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
 use self::submission::SubmissionChanges;

@@ -4,8 +4,8 @@ mod history;
 
 mod status;
 
-use stoa_client::ListWatchUpdate;
 use serde_json::{Value, json};
+use stoa_client::ListWatchUpdate;
 use stoa_why::Diagnosis;
 use stoa_why::workload::{PodOwnerKind, WorkloadView};
 

@@ -40,10 +40,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_client::ApiRequestError;
 use stoa_manifests::dependency::{After, WorkKind, WorkRef};
 use stoa_manifests::kinds::{API_VERSION, PodGang};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 pub(super) use self::array::check_template;

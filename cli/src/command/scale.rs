@@ -1,8 +1,8 @@
 //! `stoa scale`.
 
 use k8s_openapi::api::autoscaling::v1::Scale;
-use stoa_manifests::codec;
 use serde_json::json;
+use stoa_manifests::codec;
 
 use super::apply::DryRun;
 use super::selection::SelectionFlags;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, EnvVar};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use stoa_manifests::resources::Milli;
 use serde_json::{Map, Value, json};
+use stoa_manifests::resources::Milli;
 
 use super::label::parse_changes;
 use super::selection::{self, SelectorFlags};

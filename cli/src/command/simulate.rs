@@ -5,8 +5,8 @@ mod table;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use stoa_manifests::duration::Span;
 use serde_json::json;
+use stoa_manifests::duration::Span;
 use stoa_simulator::replay::{
     self, AllocatorSnapshot, ReplayError, ReplayPlan, TraceFormat, WeightChange,
 };

@@ -5,11 +5,11 @@ mod export;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::backup::{self, BackupSummary, KeyDirs, RestoreTarget, SnapshotError};
 use bytes::Bytes;
 use clap::Subcommand;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use stoa_apiserver::backup::{self, BackupSummary, KeyDirs, RestoreTarget, SnapshotError};
 
 use crate::atomic_file::AtomicFile;
 use crate::connect::ConnectionFlags;

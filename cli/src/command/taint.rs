@@ -1,8 +1,8 @@
 //! `stoa taint`.
 
 use k8s_openapi::api::core::v1::Taint;
-use stoa_manifests::names;
 use serde_json::{Value, json};
+use stoa_manifests::names;
 
 use super::selection::{self, SelectorFlags, TAINT_EFFECTS};
 use super::write::WriteFlags;

@@ -1,10 +1,10 @@
 //! The two paths to a running task. A Pod and its Task have the same name and the same
 //! subresources, and a Role may allow either.
 
-use stoa_client::ApiRequestError;
 use k8s_openapi::api::core::v1::Pod;
-use stoa_manifests::kinds::{RemovedFilesKind, Task};
 use serde::de::DeserializeOwned;
+use stoa_client::ApiRequestError;
+use stoa_manifests::kinds::{RemovedFilesKind, Task};
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::exit::CliResult;

@@ -5,10 +5,10 @@ use std::io::{IsTerminal, Read};
 use std::thread;
 
 use bytes::Bytes;
-use stoa_client::channel::{self, ChannelFrame, ExecResult, STDERR, STDIN, STDOUT};
-use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use rustix::stdio;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use stoa_client::channel::{self, ChannelFrame, ExecResult, STDERR, STDIN, STDOUT};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 

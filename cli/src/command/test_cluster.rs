@@ -6,10 +6,10 @@
 mod agents;
 mod cluster;
 
-use stoa_manifests::bundle::TransactionOperation;
-use stoa_objects::params::FieldValidation;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_objects::params::FieldValidation;
 
 use self::cluster::{ObjectChange, VirtualCluster};
 use crate::exit::{CliError, CliResult};

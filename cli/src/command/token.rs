@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::pki::ClusterCa;
 use clap::{Subcommand, ValueEnum};
+use serde_json::json;
+use stoa_apiserver::pki::ClusterCa;
 use stoa_manifests::duration::Span;
 use stoa_manifests::token::JoinRole;
-use serde_json::json;
 
 use crate::cluster::CliRequest;
 use crate::connect::ConnectionFlags;

@@ -2,9 +2,9 @@
 
 pub(super) mod send;
 
-use stoa_client::edge::exchange;
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
+use stoa_client::edge::exchange;
 use stoa_manifests::kinds::submission::Submission;
 use stoa_manifests::kinds::upload::Upload;
 

@@ -222,8 +222,8 @@ async fn explain(
 
 #[cfg(test)]
 mod tests {
-    use tokio_util::sync::CancellationToken;
     use stoa_why::workload::fixtures;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::ambient;
@@ -263,7 +263,9 @@ mod tests {
             peer_listen: any_port,
             ..stoa_apiserver::Options::default()
         };
-        let (service, handle) = Box::pin(stoa_apiserver::Service::start(options)).await.unwrap();
+        let (service, handle) = Box::pin(stoa_apiserver::Service::start(options))
+            .await
+            .unwrap();
         let shutdown = CancellationToken::new();
         let server = tokio::spawn(service.run(shutdown.clone()));
         let mut leadership = handle.leadership();

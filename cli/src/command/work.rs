@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use serde_json::Value;
 use stoa_manifests::dependency::{self, WorkKind, WorkRef};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::workload::{COMPLETION_INDEX_KEY, IndexSet};
-use serde_json::Value;
 
 use crate::cluster::{ClusterConnection, decode, path_segment, with_query};
 use crate::connect::ConnectionFlags;

@@ -1,7 +1,7 @@
 //! What the commands that build or change an object from flags share: `--dry-run`, `-o` and the write.
 
-use stoa_objects::strategic::three_way::merge_patch;
 use serde_json::Value;
+use stoa_objects::strategic::three_way::merge_patch;
 
 use super::apply::DryRun;
 use crate::apply::MERGE_PATCH;

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stoa_manifests::jsonpath::{IndexOutOfBounds, JsonPathTemplate};
 use serde_json::{Value, json};
+use stoa_manifests::jsonpath::{IndexOutOfBounds, JsonPathTemplate};
 
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;

@@ -1,7 +1,7 @@
 //! Converts a server-side `Table` (meta.k8s.io/v1) to rows of cells.
 
-use stoa_manifests::kinds::gpu::FREE_GPUS_COLUMN;
 use serde_json::Value;
+use stoa_manifests::kinds::gpu::FREE_GPUS_COLUMN;
 use stoa_why::explain::service::format_labels;
 
 use crate::header::{ObjectIdentity, object_meta};

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use stoa_client::{ListWatchUpdate, ListWatcher, ObjectSource};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Task, TaskGroup};
-use serde::de::DeserializeOwned;
-use tokio::sync::mpsc::{self, Receiver, Sender};
 use stoa_why::Diagnosis;
 use stoa_why::workload::WorkloadView;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::tracker::{Event, TrackedKey};
 use crate::cluster::{ClusterConnection, JSON, path_segment};

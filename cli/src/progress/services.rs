@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
-use tokio::time::Instant;
 use stoa_why::Diagnosis;
 use stoa_why::explain::service;
 use stoa_why::workload::WorkloadView;
+use tokio::time::Instant;
 
 use super::tracker::FailedWorkload;
 use crate::ambient;

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use stoa_apiserver::{ExplanationRequest, ExplanationSource};
-use stoa_client::{ApiRequestError, FailureStatus};
-use stoa_controllers::model::ResourceType;
 use futures::future::LocalBoxFuture;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use stoa_apiserver::{ExplanationRequest, ExplanationSource};
+use stoa_client::{ApiRequestError, FailureStatus};
+use stoa_controllers::model::ResourceType;
 use stoa_simulator::replay::{AllocatorSnapshot, ReplayError, WeightChange};
-use tokio_util::sync::CancellationToken;
 use stoa_why::url::{path_segment, with_query};
+use tokio_util::sync::CancellationToken;
 
 use super::serving_order::serving_order;
 use crate::ambient;
@@ -52,8 +52,12 @@ impl ExplanationSource for ServerExplanations {
         Box::pin(async move {
             match request {
                 ExplanationRequest::Why { path, singular } => {
-                    let why =
-                        stoa_why::explain_object(&client, &path, singular.as_deref(), ambient::now());
+                    let why = stoa_why::explain_object(
+                        &client,
+                        &path,
+                        singular.as_deref(),
+                        ambient::now(),
+                    );
                     Ok(json!(Box::pin(why).await.map_err(to_status)?))
                 }
                 ExplanationRequest::Problems {
@@ -62,7 +66,8 @@ impl ExplanationSource for ServerExplanations {
                 } => {
                     let namespace = namespace.as_deref();
                     let resource = resource.as_deref();
-                    let list = stoa_why::list_problems(&client, namespace, resource, ambient::now());
+                    let list =
+                        stoa_why::list_problems(&client, namespace, resource, ambient::now());
                     Ok(json!(Box::pin(list).await.map_err(to_status)?))
                 }
                 ExplanationRequest::ProblemCounts => {
@@ -83,7 +88,8 @@ impl ExplanationSource for ServerExplanations {
                     };
                     let order =
                         |all, turns| serving_order(all, turns, &self.unshared, ambient::now_ms());
-                    let listing = stoa_why::list_queue(&client, &server, &query, &order, ambient::now());
+                    let listing =
+                        stoa_why::list_queue(&client, &server, &query, &order, ambient::now());
                     Ok(json!(Box::pin(listing).await.map_err(to_status)?))
                 }
                 ExplanationRequest::WhatIf { pool, weight } => {

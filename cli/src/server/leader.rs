@@ -1,8 +1,8 @@
 //! Runs the controllers while this replica is the leader, and restarts them if they fail.
 
-use stoa_controllers::core::ScoreScope;
 use std::sync::Arc;
 use std::time::Duration;
+use stoa_controllers::core::ScoreScope;
 
 use stoa_apiserver::{ControllerMonitor, Handle, ServerLeadership};
 use stoa_log_throttle::LogThrottle;

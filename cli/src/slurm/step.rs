@@ -9,11 +9,11 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus};
 
-use stoa_agent::script::{BIN, DIR_VARIABLE};
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, getsid};
 use rustix::process::set_parent_process_death_signal;
+use stoa_agent::script::{BIN, DIR_VARIABLE};
 
 use self::slots::StepSlots;
 use self::streams::StepStreams;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Agent, AgentPhase};
 use stoa_manifests::wire::HeartbeatAges;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::plan::LocalClusterPlan;

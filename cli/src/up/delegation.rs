@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, io};
 
+use rustix::process::geteuid;
 use stoa_agent::FindingLevel::Warning;
 use stoa_agent::{CGROUP_LEAF, HostFinding};
-use rustix::process::geteuid;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use stoa_agent::{procs, stop_all};
 use rustix::process::Pid;
+use stoa_agent::{procs, stop_all};
 
 use super::layout::UpDataDir;
 use super::plan::AGENTS_MAX;

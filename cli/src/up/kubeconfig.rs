@@ -6,12 +6,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use stoa_apiserver::pki::SERVERS_EXTENSION;
 use kube::config::{
     AuthInfo, Cluster, Context, Kubeconfig, NamedAuthInfo, NamedCluster, NamedContext,
     NamedExtension,
 };
 use serde_json::json;
+use stoa_apiserver::pki::SERVERS_EXTENSION;
 
 use super::layout::UpDataDir;
 use super::plan::LocalClusterPlan;

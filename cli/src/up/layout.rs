@@ -8,10 +8,10 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stoa_manifests::codec;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use stoa_manifests::codec;
 
 use super::ownership;
 use super::plan::{AGENTS_MAX, LocalClusterPlan};

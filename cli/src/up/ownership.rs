@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use stoa_agent::SubordinateIds;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use stoa_agent::SubordinateIds;
 
 use super::rootless::own_user;
 use crate::exit::{CliError, CliResult};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::ClusterIpRange;
 use serde::{Deserialize, Serialize};
+use stoa_apiserver::ClusterIpRange;
 
 use super::remembered::RememberedFlags;
 use crate::exit::{CliError, CliResult};

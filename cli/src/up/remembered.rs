@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use stoa_manifests::duration::Span;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::duration::Span;
 
 use crate::quote::quoted;
 

@@ -14,9 +14,9 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitCode, Stdio};
 
+use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
 use stoa_agent::FindingLevel::Warning;
 use stoa_agent::{HostFinding, SubordinateIds};
-use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
 use tokio::net::unix::pipe::Receiver;
 
 pub(super) use self::holder::HolderRequest;

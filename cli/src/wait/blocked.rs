@@ -10,13 +10,13 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde_json::Value;
 use stoa_client::ApiRequestError;
 use stoa_manifests::codec;
 use stoa_manifests::dependency::{self, Dependency, RequiredEnd, WorkKind, WorkRef};
 use stoa_manifests::kinds::{Task, TaskGroup};
 use stoa_manifests::lifecycle::is_outdated;
 use stoa_manifests::workload::IndexSet;
-use serde_json::Value;
 use stoa_why::UnmetDependency;
 
 use super::success;

@@ -4,9 +4,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde_json::Value;
 use stoa_manifests::jsonpath::JsonPathTemplate;
 use stoa_manifests::workload::IndexSet;
-use serde_json::Value;
 use stoa_why::workload::{WorkloadPhase, WorkloadView};
 
 use super::success;
@@ -196,7 +196,10 @@ impl WaitGoal {
 
     /// Returns whether the conditions implied by a terminal state meet the goal, or `None` if they
     /// do not decide it.
-    fn met_by_conditions(&self, conditions: &[stoa_manifests::condition::Condition]) -> Option<bool> {
+    fn met_by_conditions(
+        &self,
+        conditions: &[stoa_manifests::condition::Condition],
+    ) -> Option<bool> {
         let Self::Condition { name, value } = self else {
             return None;
         };

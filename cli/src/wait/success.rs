@@ -2,11 +2,11 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::dependency::indexes::EndedIndexes;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::workload::IndexSet;
-use serde_json::Value;
 
 use crate::final_state::{FinalResult, StatusFinality, finality};
 

@@ -140,7 +140,8 @@ fn clusters_run_side_by_side_and_keep_their_data() {
     for field in ["name", "service_cidr", "replicas"] {
         assert_ne!(plan[field], theirs[field]);
     }
-    let range: stoa_manifests::subnet::Subnet = plan["service_cidr"].as_str().unwrap().parse().unwrap();
+    let range: stoa_manifests::subnet::Subnet =
+        plan["service_cidr"].as_str().unwrap().parse().unwrap();
     let addresses = one.run("get services -A -o jsonpath={..clusterIP}", 0);
     let addresses = addresses.split_whitespace().map(|it| it.parse().unwrap());
     assert_eq!(addresses.filter_map(|it| range.offset(it)).count(), 3);

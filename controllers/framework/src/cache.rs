@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_client::Reflector;
 use jiff::Timestamp;
 use kube::ResourceExt;
+use stoa_client::Reflector;
 use stoa_manifests::accept::{GangId, GangMember, check_pending};
 use stoa_manifests::kinds::{
     GroupPlacement, Offer, Reservation, Task, TaskGroup, TaskStatus, VolumeObject,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use kube::{Resource, ResourceExt};
+use serde_json::json;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{
     Conversion, Framework, OfferSpec, Reservation, ReservationSpec, Task, TaskGroup, VolumeObject,
 };
 use stoa_manifests::resources::{DISK, Milli, Resources};
-use serde_json::json;
 
 use crate::request::operation;
 

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::FailureStatus;
 use kube::core::response::StatusCause;
 use kube::{Resource, ResourceExt};
+use serde_json::{Value, json};
+use stoa_client::FailureStatus;
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::kinds::{
     Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Framework, Offer, Refusal, Task,
 };
 use stoa_manifests::resources::Resources;
 use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
-use serde_json::{Value, json};
 
 use crate::offer::PlannedLaunch;
 use crate::{AcceptRefusal, AgentOffer, RefusalCause};

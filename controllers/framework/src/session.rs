@@ -10,12 +10,14 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_client::ListWatchUpdate;
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
 use kube::{Resource, ResourceExt};
+use stoa_client::ListWatchUpdate;
 use stoa_manifests::accept::WaitReasons;
-use stoa_manifests::kinds::{Framework, Offer, OfferPhase, Reservation, Task, TaskGroup, VolumeObject};
+use stoa_manifests::kinds::{
+    Framework, Offer, OfferPhase, Reservation, Task, TaskGroup, VolumeObject,
+};
 
 use self::choices::SentChoice;
 use self::demand::DemandState;

@@ -17,14 +17,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_client::ListWatchUpdate::Item;
 use jiff::Timestamp;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::{Resource, ResourceExt};
+use serde_json::{Value, json};
+use stoa_client::ListWatchUpdate::Item;
 use stoa_manifests::kinds::{Framework, FrameworkSpec, Offer, Reservation, Task, TaskGroup};
 use stoa_manifests::resources::ResourceList;
 use stoa_manifests::{codec, decode};
-use serde_json::{Value, json};
 
 use crate::change::RoundChange;
 use crate::session::DriverSession;

@@ -3,13 +3,13 @@
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 
-use stoa_client::{ListWatchUpdate, Reflector};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::core::{DynamicObject, ObjectMeta};
 use kube::{Resource, ResourceExt};
-use stoa_manifests::codec;
 use serde_json::{Value, json};
+use stoa_client::{ListWatchUpdate, Reflector};
+use stoa_manifests::codec;
 
 /// A kind that [`crate::Driver::watch`] takes: a namespaced type of `k8s_openapi`, of [`crate::kinds`], or of
 /// your own that derives `kube::CustomResource`.

@@ -3,11 +3,11 @@
 //! Every write has the Agent's resourceVersion as a precondition. So one provisioner at most runs
 //! the start, and it does so once.
 
-use stoa_client::Backoff;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use serde_json::json;
+use stoa_client::Backoff;
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::kinds::agent_group::{HOST_FINALIZER, HostProvisioning, HostState};
-use serde_json::json;
 
 use crate::message::{LentHost, ProvisionAction};
 use crate::status::HostStatus;

@@ -4,9 +4,9 @@
 //! seen no change for [`LEASE_MS`], and the holder has given up before that.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::AgentGroup;
 use stoa_manifests::kinds::agent_group::{LEASE_MS, ProvisionerLease};
-use serde_json::{Value, json};
 
 const RENEW_MS: u64 = 3_000;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
 use stoa_manifests::kinds::{Agent, AgentGroup};
 use stoa_manifests::resources::ResourceList;
-use serde_json::Value;
 
 use crate::status::HostStatus;
 

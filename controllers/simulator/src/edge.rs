@@ -6,8 +6,8 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 use serde_json::{Value, json};
+use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 
 use crate::replay::{ReplayPlan, TraceError, TraceFormat, TraceReader};
 

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_client::{FailureStatus, ListWatchUpdate};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
+use stoa_framework::{AcceptRefusal, DriverRequest, DriverSession, FrameworkScheduler, Round};
 use stoa_manifests::accept::PlacementScores;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::Framework;
 use stoa_manifests::kinds::framework::{RELEASE_ANNOTATION, ReleaseReason, SCHEDULER_LEASE_PREFIX};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
-use stoa_framework::{AcceptRefusal, DriverRequest, DriverSession, FrameworkScheduler, Round};
 
 use crate::server::{WatchedObjects, key_of};
 

@@ -11,13 +11,13 @@ mod watched;
 
 use std::fmt::Display;
 
+use serde_json::{Value, json};
 use stoa_controllers::effect::{BatchResponse, WriteRejection};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::group::{MEMBER_SUBRESOURCE, clear_member_spec};
-use serde_json::{Value, json};
 
 pub use binding::ModelBinding;
 pub(crate) use metadata::ModelMetadata;

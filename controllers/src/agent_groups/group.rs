@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_manifests::duration::Span;
-use stoa_manifests::kinds::agent_group::{GroupBackoff, HOST_FINALIZER, LEASE_MS, ProvisionerLease};
+use stoa_manifests::kinds::agent_group::{
+    GroupBackoff, HOST_FINALIZER, LEASE_MS, ProvisionerLease,
+};
 
 use stoa_manifests::kinds::recovery::{HoldScope, OutageCause};
 use stoa_manifests::kinds::{AgentGroup, AgentPhase};

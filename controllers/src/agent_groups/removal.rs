@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AgentPhase;
 
+use serde_json::json;
 use stoa_manifests::kinds::recovery::HoldScope;
 use stoa_manifests::resources::Resources;
-use serde_json::json;
 
 use super::group::{GroupView, MemberStage};
 use super::lost_hosts::LostHostPlan;

@@ -1,10 +1,10 @@
 //! The finalizer and the status of an AgentGroup.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::kinds::agent_group::{AgentGroupStatus, HOST_FINALIZER, HostProvisioning};
-use serde_json::json;
 
 use super::group::{GroupBlocker, GroupView, MemberStage};
 use super::notes::lender_note;

@@ -1,7 +1,7 @@
 //! Tasks with claims or host ports, whose objects arrive on separate watches in any order.
 
-use stoa_manifests::resources::DISK;
 use serde_json::{Value, json};
+use stoa_manifests::resources::DISK;
 
 use super::*;
 use crate::effect::WriteRejection;

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use smol_str::format_smolstr;
 use stoa_manifests::kinds::{self, DemandSource, Scheduler};
 use stoa_manifests::resources::Resources;
-use smol_str::format_smolstr;
 
 use super::pending::PendingDemand;
 use super::{Demands, OwnerDemand, infer, is_guess, reservation};

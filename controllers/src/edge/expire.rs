@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_client::Api;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::ListParams;
 use kube::{Client, Error};
+use stoa_client::Api;
 use stoa_manifests::bundle::TransactionOperation;
 use tokio::sync::mpsc;
 

@@ -7,11 +7,11 @@
 //! later, the Lease version no longer matches and the server rejects the transaction.
 
 use kube::Client;
+use serde_json::json;
 use stoa_manifests::bundle::{
     TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
 use stoa_manifests::wire::CONTROLLERS_LEASE;
-use serde_json::json;
 
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;

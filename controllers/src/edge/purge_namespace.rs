@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};
 use kube::{Client, Error};
-use stoa_manifests::wire::DELETING_CONTROLLER;
 use serde_json::json;
+use stoa_manifests::wire::DELETING_CONTROLLER;
 use tokio::task::JoinSet;
 
 use crate::model::{NamespaceContents, PartialObject, RemainingObjects};

@@ -1,8 +1,8 @@
 //! Submits transactions, retrying until the outcome is known.
 
+use kube::Client;
 use stoa_client::transaction::{PATH, WrittenObjects};
 use stoa_client::{Backoff, TransactionOutcome};
-use kube::Client;
 use stoa_manifests::bundle::{Transaction, TransactionGuard};
 
 use crate::effect::BatchResponse;
@@ -36,7 +36,9 @@ pub(super) async fn submit_to(
         ..Transaction::new(guards.to_vec(), Vec::new()).borrowing(operations)
     };
     let backoff = Backoff::exponential(20, 1_000);
-    match stoa_client::submit_as::<WrittenObjects>(client, path, transaction, backoff, |_| true).await {
+    match stoa_client::submit_as::<WrittenObjects>(client, path, transaction, backoff, |_| true)
+        .await
+    {
         TransactionOutcome::Applied(result) => Ok(BatchResponse::Applied(result.into_vec())),
         TransactionOutcome::Rejected(denial) if denial.is_guard_failure() => Err(Deposed),
         TransactionOutcome::Rejected(denial) => Ok(BatchResponse::Rejected(denial.into())),

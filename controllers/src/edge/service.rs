@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::ObjectWatcher;
-use stoa_client::transaction::controller_path;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kube::Client;
+use stoa_client::ObjectWatcher;
+use stoa_client::transaction::controller_path;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::Task;
 use tokio::sync::mpsc;

@@ -4,10 +4,10 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use stoa_client::{Backoff, ListWatchUpdate, ObjectSource, ObjectWatcher};
 use kube::{Client, Resource};
-use stoa_manifests::kinds::Task;
 use serde::de::DeserializeOwned;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectSource, ObjectWatcher};
+use stoa_manifests::kinds::Task;
 use tokio::sync::mpsc;
 use tokio::task::{unconstrained, yield_now};
 

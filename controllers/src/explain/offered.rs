@@ -1,11 +1,11 @@
 //! Computes a framework's `Offered` condition: why an external framework receives no offers. `stoa
 //! why` prints it.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::Scheduler;
-use serde_json::Value;
 
 use super::quota::explain_count_limit;
 use crate::allocator::DeclineFilters;

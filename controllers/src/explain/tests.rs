@@ -1,8 +1,8 @@
 //! Measures the explainer's cost in steps: the number of tasks, classes and agents examined.
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::explain::Explanation;
-use serde_json::{Value, json};
 
 use super::summary::summarise;
 use super::{ExpectedStarts, Explainer};

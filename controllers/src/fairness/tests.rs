@@ -226,8 +226,10 @@ impl NaiveShares {
 }
 
 fn pool(name: &str, quota: &TestQuota) -> Arc<CachedPool> {
-    let kind =
-        stoa_manifests::kinds::ResourcePool::new(name, stoa_manifests::kinds::ResourcePoolSpec::default());
+    let kind = stoa_manifests::kinds::ResourcePool::new(
+        name,
+        stoa_manifests::kinds::ResourcePoolSpec::default(),
+    );
     let mut pool = <CachedPool as crate::model::Cacheable>::parse(kind, UnixMillis::EPOCH);
     pool.weight_milli = quota.weight * 1_000;
     pool.priority = quota.priority;

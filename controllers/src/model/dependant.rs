@@ -5,7 +5,9 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::dependency::indexes::EndedIndexes;
-use stoa_manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, group_result};
+use stoa_manifests::dependency::{
+    self, After, Dependency, DependencyState, WorkKind, group_result,
+};
 use stoa_manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::workload::{IndexParent, IndexParentState, blocking_cause};

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Toleration;
+use serde_json::Value;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::framework::ReleaseReason;
-use stoa_manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand};
+use stoa_manifests::kinds::{
+    self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand,
+};
 use stoa_manifests::resources::Resources;
-use serde_json::Value;
 
 use super::from::{exact_resources, key, meta};
 use super::{Cacheable, CachedAgent, CachedMeta, HasMeta, ObjectKey, ObjectName};

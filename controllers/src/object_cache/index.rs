@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use stoa_client::index::SelectorIndex;
 use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Toleration;
+use stoa_client::index::SelectorIndex;
 use stoa_manifests::duration::Span;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};

@@ -5,11 +5,11 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 use stoa_client::index::IndexTerm;
 use stoa_manifests::codec;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::lazy_index::{LazyIndex, label_terms, owner_terms};
 use crate::model::{Cacheable, HasLabels, HasMeta, InternedMap, ShapeInterner};

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use stoa_client::ListWatchUpdate;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -15,8 +14,9 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, CSIStorageCapacity, StorageClass, VolumeAttachment,
 };
 use kube::Resource;
-use stoa_manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
+use stoa_client::ListWatchUpdate;
+use stoa_manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 
 use super::agent_contact::AgentContact;
 use super::bound_tasks::BoundTaskIndex;

@@ -1,9 +1,9 @@
 //! Checks that `choose` matches an exhaustive search, and that every placement rule takes effect.
 
-use stoa_manifests::resources::ResourceList;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, prop_assert_eq, proptest};
 use serde_json::{Value, json};
+use stoa_manifests::resources::ResourceList;
 
 use super::*;
 use crate::ledger::{ChargeOwner, Ledger};

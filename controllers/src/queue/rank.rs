@@ -195,8 +195,8 @@ fn signed(span: Span) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::resources::Milli;
     use serde_json::json;
+    use stoa_manifests::resources::Milli;
 
     use super::*;
     use crate::model::Cacheable;

@@ -1,7 +1,7 @@
 //! Tests the queue with one framework: dequeue order, blocking and unblocking.
 
-use stoa_manifests::resources::Milli;
 use serde_json::{Value, json};
+use stoa_manifests::resources::Milli;
 
 use super::*;
 use crate::object_cache::{CacheChange, ListWatchEvent, WatchedEvent};

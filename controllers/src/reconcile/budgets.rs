@@ -1,10 +1,10 @@
 //! Maintains the status of PodDisruptionBudgets: expected tasks, healthy tasks and allowed
 //! disruptions.
 
-use stoa_client::index::SelectorIndex;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use stoa_manifests::duration::Span;
 use serde_json::{Value, json};
+use stoa_client::index::SelectorIndex;
+use stoa_manifests::duration::Span;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::budgets::{DisruptionBudget, budget_selector};

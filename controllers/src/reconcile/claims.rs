@@ -9,9 +9,9 @@ mod restored;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::storage::{self, CLAIM_FINALIZER};
-use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::{EventRecord, WriteOutcome};

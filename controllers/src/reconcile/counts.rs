@@ -8,12 +8,12 @@ mod offer_checks;
 mod pool_status;
 mod task_counts;
 
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::DemandStatus;
 use stoa_manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
-use serde_json::{Value, json};
 
 use guaranteed::UnmetGuarantees;
 use offer_checks::OfferCheckQueue;

@@ -11,9 +11,9 @@ pub(super) mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::json;
 use stoa_manifests::dependency::{PARENT_FINALIZER, WorkKind};
 use stoa_manifests::workload::IndexSet;
-use serde_json::json;
 
 use self::ancestors::AncestorIndex;
 use self::debounce::DependantDebounce;

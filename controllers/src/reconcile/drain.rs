@@ -21,9 +21,9 @@ mod transitions;
 
 mod progress;
 
+use serde_json::json;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::agent::DRAINED;
-use serde_json::json;
 
 use self::decision::{DrainBlocker, DrainDecision, decide, notice_at};
 use super::pending_evictions::PendingEvictions;

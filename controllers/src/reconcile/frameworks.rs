@@ -19,11 +19,11 @@ mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::OfferPhase;
 use stoa_manifests::wire::KEEP_ROWS;
-use serde_json::json;
 
 use failover::{ConnectionObservation, CredentialHold, ENDED, FailoverAction, decide};
 use history::{CompletedHistory, displaced_frameworks};

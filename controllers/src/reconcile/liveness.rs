@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::duration::Span;
@@ -19,7 +20,6 @@ use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
 use stoa_manifests::kinds::recovery::HoldScope;
 use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
-use serde_json::{Value, json};
 
 use super::lost::withheld_condition;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};

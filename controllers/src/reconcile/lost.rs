@@ -22,11 +22,11 @@ mod rate_limit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::kinds::recovery::HoldScope;
 use stoa_manifests::lifecycle::{AGENT_LOST, TaskState, terminal_conditions};
-use serde_json::{Value, json};
 
 pub(super) use due::unreachable_message;
 use due::{ReplacementUnit, replacement_units};

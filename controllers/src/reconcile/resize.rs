@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::resources::Resources;
-use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::WriteOutcome;

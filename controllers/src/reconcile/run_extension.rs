@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use stoa_manifests::duration::Span;
 use serde_json::json;
+use stoa_manifests::duration::Span;
 
 use super::reservations::displaced_start;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};

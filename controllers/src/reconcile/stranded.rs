@@ -14,10 +14,10 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
-use serde_json::{Value, json};
 
 use super::lost::{is_withheld, unreachable_message};
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};

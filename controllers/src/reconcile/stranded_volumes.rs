@@ -98,8 +98,8 @@ fn changed_status(
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::duration::Span;
     use serde_json::json;
+    use stoa_manifests::duration::Span;
 
     use super::*;
     use crate::reconcile::tests::ReconcilerFixture;

@@ -1,9 +1,9 @@
 //! Keeps the condition `SomeStartsFailing` on the agents on which work could not start that has then
 //! started on another.
 
+use serde_json::json;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::agent::SOME_STARTS_FAILING;
-use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
@@ -104,8 +104,8 @@ fn condition_write(
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::duration::Span;
     use serde_json::Value;
+    use stoa_manifests::duration::Span;
 
     use super::*;
     use crate::reconcile::tests::ReconcilerFixture;

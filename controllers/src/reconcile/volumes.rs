@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde_json::json;
 use stoa_manifests::duration::Span;
 use stoa_manifests::resources::{DISK, Resources};
 use stoa_manifests::storage::VOLUME_NAMESPACE;
-use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::WriteOutcome;

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::recovery::HoldScope;
 use stoa_manifests::lifecycle::{self, TaskState};
-use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::count_limits::{blocking_quota, quota_held_by_executors};

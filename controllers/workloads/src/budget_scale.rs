@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_client::index::{IndexTerm, RelationIndex, SelectorIndex};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::json;
+use stoa_client::index::{IndexTerm, RelationIndex, SelectorIndex};
 use stoa_manifests::selector::matches_labels;
 use stoa_manifests::wire::DESIRED_REPLICAS;
-use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};

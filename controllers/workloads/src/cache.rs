@@ -4,7 +4,6 @@ pub(crate) mod listed;
 
 use std::sync::Arc;
 
-use stoa_client::ListWatchUpdate;
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
 };
@@ -18,13 +17,14 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
+use serde::de::DeserializeOwned;
+use stoa_client::ListWatchUpdate;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::ingress_parameters::IngressParameters;
 use stoa_manifests::kinds::peer_set::PeerSet;
 use stoa_manifests::kinds::recovery::RecoveryState;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::kinds::{Agent, AgentGroup, Framework, ResourcePool};
-use serde::de::DeserializeOwned;
 
 use crate::cached_pod::{CachedPod as Pod, SharedPodParts};
 use crate::endpoint_task::EndpointTask;

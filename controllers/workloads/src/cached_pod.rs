@@ -8,8 +8,8 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use kube::Resource;
 use kube::core::ObjectMeta;
-use stoa_manifests::codec::{self, JsonFields};
 use serde::de::Error as _;
+use stoa_manifests::codec::{self, JsonFields};
 
 use crate::object::ApiObject;
 

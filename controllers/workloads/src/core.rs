@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use stoa_client::recorder::EventReport;
 use stoa_client::transaction::{SLOW_WEBHOOK_CODE, WrittenObject};
 use stoa_client::{FailureStatus, ListWatchUpdate};
-use jiff::Timestamp;
 use stoa_manifests::bundle::{Transaction, TransactionGuard};
 use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryStatus};
 use stoa_manifests::workload::is_array;

@@ -5,11 +5,11 @@
 #[cfg(test)]
 mod tests;
 
-use stoa_cron::{ClockChange, Schedule, ScheduleError};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use stoa_cron::{ClockChange, Schedule, ScheduleError};
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::dependency::{self, DependencyState, WorkRef};
 use stoa_manifests::workload::{SCHEDULED_KEY, scheduled_job};

@@ -4,6 +4,9 @@
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::duration::Span;
 use stoa_manifests::explain::Cause;
@@ -11,9 +14,6 @@ use stoa_manifests::kinds::run_table::RunSource;
 use stoa_manifests::kinds::{API_VERSION, GROUP, PilotSpec, Task, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::resources::Ranges;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::Value;
 
 /// An EndpointSlice has no more ports.
 const DISCOVERY_PORTS_MAX: usize = 100;

@@ -94,8 +94,8 @@ fn templates(pod: &CachedPod) -> impl Iterator<Item = (&str, &PersistentVolumeCl
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::bundle::TransactionVerb;
     use serde_json::{Value, json};
+    use stoa_manifests::bundle::TransactionVerb;
 
     use super::*;
     use crate::fixture::ControllerFixture;

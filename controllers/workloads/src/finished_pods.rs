@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use stoa_manifests::wire::KEEP_ROWS;
 use serde_json::json;
+use stoa_manifests::wire::KEEP_ROWS;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use stoa_client::ListWatchUpdate;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use stoa_client::ListWatchUpdate;
 
 use crate::cache::{CachedObject, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController, WriteFailure};

@@ -4,8 +4,8 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use stoa_manifests::codec;
 use serde_json::json;
+use stoa_manifests::codec;
 
 use crate::controller::{BATCH_MAX, SyncContext, short_hash};
 use crate::kind_store::KindStore;

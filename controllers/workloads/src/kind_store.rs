@@ -4,8 +4,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use stoa_client::index::{IndexTerm, RelationIndex};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use stoa_client::index::{IndexTerm, RelationIndex};
 use stoa_manifests::selector::matches_labels;
 
 use crate::object::{ApiObject, NamespacedName};

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
-use stoa_manifests::bundle::TransactionTarget;
 use serde::de::DeserializeOwned;
+use stoa_manifests::bundle::TransactionTarget;
 
 static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
 

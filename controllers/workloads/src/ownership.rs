@@ -2,10 +2,10 @@
 
 use std::marker::PhantomData;
 
-use stoa_client::index::SelectorIndex;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use stoa_manifests::selector::matches_labels;
 use serde_json::json;
+use stoa_client::index::SelectorIndex;
+use stoa_manifests::selector::matches_labels;
 
 use crate::controller::BATCH_MAX;
 use crate::kind_store::{KindStore, ObjectVersions};

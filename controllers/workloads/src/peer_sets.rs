@@ -9,9 +9,9 @@ mod tenants;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use stoa_client::index::SelectorIndex;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use stoa_client::index::SelectorIndex;
 use stoa_manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerQuery, PeerSet, PeerSetSpec};
 use stoa_manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
 use stoa_manifests::kinds::tenant;

@@ -1,10 +1,10 @@
 //! `WritePlan`: what one reconciliation wants written.
 
-use stoa_client::recorder::EventReport;
 use jiff::Timestamp;
-use stoa_manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
 use serde::Serialize;
 use serde_json::{Value, json};
+use stoa_client::recorder::EventReport;
+use stoa_manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
 
 use crate::object::ApiObject;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use stoa_client::rate_limit::TokenRate;
 use stoa_client::recorder::{
     EventGrouping, EventPolicy, EventRecorder, EventReport, event_operation, event_source,
 };
-use jiff::Timestamp;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 
 /// One object gets 25 Events of one reason at once, as in Kubernetes, and then one a minute.

@@ -171,8 +171,8 @@ impl<'a> RecoveryView<'a> {
 
 #[cfg(test)]
 mod tests {
-    use stoa_client::ListWatchUpdate;
     use serde_json::json;
+    use stoa_client::ListWatchUpdate;
 
     use super::*;
     use crate::fixture::decode;

@@ -12,10 +12,10 @@ use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::restore::RECOUNT_ANNOTATION;
 use stoa_manifests::selector::selector_of;
-use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;

@@ -11,10 +11,10 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use stoa_manifests::bundle::TransactionVerb;
-use stoa_manifests::selector::matches_labels;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use stoa_manifests::bundle::TransactionVerb;
+use stoa_manifests::selector::matches_labels;
 
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};

@@ -15,8 +15,8 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use stoa_manifests::workload::{POD_INDEX_LABEL, POD_NAME_LABEL, set_ordinal};
 use serde_json::json;
+use stoa_manifests::workload::{POD_INDEX_LABEL, POD_NAME_LABEL, set_ordinal};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;

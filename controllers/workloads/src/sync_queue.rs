@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use jiff::{SignedDuration, Timestamp};
 use stoa_client::FailureStatus;
 use stoa_client::transaction::WrittenObject;
-use jiff::{SignedDuration, Timestamp};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 
 use crate::cache::WorkloadCache;

@@ -6,12 +6,12 @@ mod supervisor;
 
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
+use kube::{Client, ResourceExt};
 use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
 use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, command, error, host, objects, process, wait,
 };
-use jiff::Timestamp;
-use kube::{Client, ResourceExt};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::TaskState;
 

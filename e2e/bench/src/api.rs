@@ -17,9 +17,9 @@ mod table;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use http::{Method, StatusCode};
 use stoa_apiserver::pki::CertSubject;
 use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
-use http::{Method, StatusCode};
 
 pub use kube::KubeBinaries;
 pub use table::{ApiBenchRow, rows};

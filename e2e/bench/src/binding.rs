@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
-use stoa_harness::{TestCluster, TestResult, connect, error, objects, wait};
 use jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use stoa_manifests::kinds::{API_VERSION, Agent, Task};
 use serde_json::json;
+use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
+use stoa_harness::{TestCluster, TestResult, connect, error, objects, wait};
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
+use stoa_manifests::kinds::{API_VERSION, Agent, Task};
 
 /// Tasks created by one transaction.
 pub(super) const BATCH: usize = 250;

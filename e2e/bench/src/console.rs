@@ -10,12 +10,12 @@ mod fill;
 use std::time::{Duration, Instant};
 
 use futures::{AsyncBufReadExt, TryStreamExt};
-use stoa_harness::measurement::{PerfTarget, milliseconds, percentile};
-use stoa_harness::simulated_nodes::SimulatedNodes;
-use stoa_harness::{ClusterConfig, Measurement, TestCluster, TestError, TestResult, connect, host};
 use kube::Client;
 use serde::Deserialize;
 use serde_json::json;
+use stoa_harness::measurement::{PerfTarget, milliseconds, percentile};
+use stoa_harness::simulated_nodes::SimulatedNodes;
+use stoa_harness::{ClusterConfig, Measurement, TestCluster, TestError, TestResult, connect, host};
 use tokio::task::JoinSet;
 
 const OVERVIEW: &str = "/apis/stoa.dev/v1/overview?";

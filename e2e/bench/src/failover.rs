@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use stoa_harness::{TestCluster, TestError, TestResult, objects};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::{TestCluster, TestError, TestResult, objects};
 
 /// Timeout of one write attempt before it is retried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use stoa_harness::{TestCluster, TestError, TestResult, objects, wait};
 use kube::api::{WatchEvent, WatchParams};
 use kube::{Client, ResourceExt};
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::{TestCluster, TestError, TestResult, objects, wait};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::TaskState;
 use tokio::sync::mpsc;

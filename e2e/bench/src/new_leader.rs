@@ -5,12 +5,14 @@
 
 use std::time::{Duration, Instant};
 
-use stoa_harness::connect::{get_json, write_json};
-use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
-use stoa_harness::simulated_nodes::{ClusterSystem, OUTCOME_ANNOTATION, SimulatedNodes, TaskReport};
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, objects, wait};
 use kube::Client;
 use serde_json::{Value, json};
+use stoa_harness::connect::{get_json, write_json};
+use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
+use stoa_harness::simulated_nodes::{
+    ClusterSystem, OUTCOME_ANNOTATION, SimulatedNodes, TaskReport,
+};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, objects, wait};
 use tokio::time::sleep;
 
 use crate::allocator::{BindingRound, rounds};

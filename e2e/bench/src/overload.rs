@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use stoa_harness::measurement::{PerfTarget, milliseconds, percentile, to_f64};
-use stoa_harness::{ClusterConfig, Measurement, TestCluster, TestResult, connect, error, host, process};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
 use serde_json::json;
+use stoa_harness::measurement::{PerfTarget, milliseconds, percentile, to_f64};
+use stoa_harness::{
+    ClusterConfig, Measurement, TestCluster, TestResult, connect, error, host, process,
+};
 use tokio::task::JoinSet;
 
 use loads::{OverloadKind, ResponseCounts};

@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use stoa_harness::measurement::{Measurement, PerfTarget};
-use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, connect, error, wait};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 use serde_json::json;
+use stoa_harness::measurement::{Measurement, PerfTarget};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, connect, error, wait};
 
 use crate::memory::SETTLE_TIME;
 use processes::{ClusterMemory, ClusterProcesses};

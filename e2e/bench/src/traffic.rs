@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
 use stoa_harness::measurement::{Measurement, PerfTarget};
 use stoa_harness::process::{ProcessSpec, TestProcess};
 use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, command, error, wait};
-use serde_json::{Value, json};
 
 /// The programs that it needs. Debian has them in `nginx-light`, `dnsmasq-base`, `wrk`, `dnsperf` and `openssl`.
 pub const PROGRAMS: [&str; 5] = ["nginx", "dnsmasq", "wrk", "dnsperf", "openssl"];

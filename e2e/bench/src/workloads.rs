@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use k8s_openapi::api::apps::v1::Deployment;
+use kube::Client;
+use serde_json::{Value, json};
 use stoa_harness::connect::{self, write_json};
 use stoa_harness::measurement::{Measurement, PerfTarget};
 use stoa_harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, wait};
-use k8s_openapi::api::apps::v1::Deployment;
-use kube::Client;
-use serde_json::{Value, json};
 
 /// Keeps the Pods off the real nodes of a peer.
 const NODE_LABEL: &str = "e2e.stoa.dev/bench";

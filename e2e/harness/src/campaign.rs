@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use kube::{Client, ResourceExt};
-use stoa_manifests::kinds::Task;
-use stoa_manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use stoa_manifests::kinds::Task;
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::{ClusterConfig, TestCluster, TestError, TestResult, error, members, objects, wait};
 

@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 
 use crate::TestResult;
 

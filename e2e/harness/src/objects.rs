@@ -6,14 +6,14 @@ use std::time::Duration;
 use kube::api::{ListParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use stoa_manifests::kinds::{
     Framework, FrameworkSpec, Reservation, ReservationSpec, ResourcePool, ResourcePoolSpec,
     Scheduler, Task, TaskSpec,
 };
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::ResourceList;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::{TestError, TestResult, wait};
 

@@ -1,9 +1,11 @@
 //! Writes many objects of `stoa.dev/v1` in transactions.
 
 use futures::{StreamExt, TryStreamExt};
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use stoa_manifests::kinds::API_VERSION;
 use serde_json::Value;
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
+use stoa_manifests::kinds::API_VERSION;
 
 use crate::{TestResult, connect, error, objects};
 

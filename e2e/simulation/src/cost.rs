@@ -7,9 +7,9 @@ mod agents;
 mod cluster;
 mod framework;
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_objects::user::{MASTERS, User};
-use serde_json::{Value, json};
 
 use self::agents::{AGENT_COUNT, agent_name};
 use self::cluster::MeasuredCluster;

@@ -7,13 +7,13 @@ mod process;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde_json::json;
 use stoa_agent::task::{
     ContainersReport, Effect, Event, ExitCause, ObservedTask, Readiness, ReportResponse, RunEvent,
     RunExit, RunId, RunNote, Started, StatusReport, TaskManager, TaskManagerSettings,
 };
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::bundle::Transaction;
-use serde_json::json;
 
 use self::disk::ModelledDisk;
 pub(crate) use self::inventory::{ModelledUpload, UploadRequest};

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
+use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 use stoa_controllers::core::{ControllerCore, CoreSettings};
 use stoa_controllers::effect::{BatchId, BatchResponse, Effect, WriteRejection};
@@ -12,7 +13,6 @@ use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEven
 use stoa_manifests::accept::{LaunchReview, LaunchVerdict};
 use stoa_manifests::bundle::{Transaction, TransactionGuard};
 use stoa_manifests::wire::HeartbeatAges;
-use serde_json::Value;
 use stoa_workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 
 use crate::server::{SimulatedServer, StoredObject};
@@ -175,7 +175,8 @@ impl LeaderControllers {
             && let Some(id) = id.checked_sub(self.first_workload_id)
         {
             let now = timestamp(self.clock.local_ms(network.now_ms));
-            let written = |result: &_| stoa_manifests::codec::from_value(result).unwrap_or_default();
+            let written =
+                |result: &_| stoa_manifests::codec::from_value(result).unwrap_or_default();
             let response = response.map(|results| results.iter().map(written).collect());
             self.workloads.on_response(id, response, now);
             self.wake_ms[1] = Some(network.now_ms);

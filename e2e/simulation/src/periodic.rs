@@ -1,13 +1,13 @@
 //! The leader's loops that read on demand, without a watch: the API server's reconcilers, the horizontal
 //! autoscaler and the expiry of Events. Their decisions are the real ones, and their writes apply at once.
 
-use stoa_apiserver::MemoryReconcilers;
-use stoa_controllers::expiry::{EventAge, delete_expired};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use serde_json::json;
+use stoa_apiserver::MemoryReconcilers;
+use stoa_controllers::expiry::{EventAge, delete_expired};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::codec;
-use serde_json::json;
 use stoa_workloads::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
 
 use crate::checks::{has_condition, number};

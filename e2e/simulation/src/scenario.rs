@@ -1,8 +1,8 @@
 //! What the user of a seed does: creates one workload, and then changes it at random.
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::storage::LOCAL_CLASS;
-use serde_json::{Value, json};
 
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};
 use crate::server::{SimulatedServer, operation};

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_apiserver::{MemoryApiServer, MemoryReconcilers, MemoryRestoreWrite};
 use stoa_client::{FailureStatus, ListWatchUpdate};
-use jiff::Timestamp;
 use stoa_manifests::accept::{LaunchReview, LaunchVerdict};
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, MASTERS, User};
 use stoa_objects::{keys, object};
-use serde::Deserialize;
-use serde_json::{Value, json};
 use stoa_store::{KeyChange, KvItem};
 
 use crate::transport::{ApiClient, START_MS, SentTransaction, TransactionResponse, timestamp};

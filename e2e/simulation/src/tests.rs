@@ -1,7 +1,7 @@
 //! Runs a few seeds, and breaks each promise on purpose to show that its check fails.
 
-use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 
 use crate::checks::InvariantChecker;
 use crate::run_seed;

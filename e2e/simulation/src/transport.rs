@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use stoa_client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
-use stoa_manifests::bundle::Transaction;
 use serde_json::Value;
+use stoa_client::{FailureStatus, ListWatchUpdate};
+use stoa_manifests::bundle::Transaction;
 
 use crate::host::ProcessEvent;
 use crate::server::StoredObject;

@@ -5,12 +5,12 @@ mod restore;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_apiserver::MemoryRestoreWrite;
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::accept::LaunchVerdict;
 use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
 use stoa_manifests::wire::AgentInventory;
-use serde_json::{Value, json};
 use stoa_store::KeyChange;
 
 use crate::checks::check_processes;

@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
 use stoa_harness::mesos::executor;
 use stoa_harness::mesos::flink::{self, Flink};
 use stoa_harness::mesos::pymesos::{self, PYTHONS, Python};
 use stoa_harness::mesos::sharing;
 use stoa_harness::mesos::spark::{self, Spark};
 use stoa_harness::{TestError, TestResult};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 /// The framework to run. Each installs its dependencies once into STOA_E2E_CACHE (default: under
 /// the user's cache directory).

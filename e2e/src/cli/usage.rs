@@ -11,9 +11,9 @@ mod month;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use stoa_harness::TestResult;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use stoa_harness::TestResult;
 use stoa_usage_history::{
     UsageInterval, UsageKind, UsageQuantities, UsageQuery, UsageSample, UsageScope, UsageSubject,
 };

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use stoa_harness::cluster::{ClusterConfig, TestCluster};
-use stoa_harness::command::{self, CommandOutput};
-use stoa_harness::{TestResult, error, host, wait};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
     unmount,
 };
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{TestResult, error, host, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

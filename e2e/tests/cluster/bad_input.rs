@@ -7,11 +7,11 @@ mod wire;
 
 use std::time::Duration;
 
+use kube::Client;
+use serde_json::Value;
 use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait,
 };
-use kube::Client;
-use serde_json::Value;
 use tokio::time::Instant;
 
 /// Every collection that could have changed.

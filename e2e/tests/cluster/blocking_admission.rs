@@ -3,9 +3,9 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 use k8s_openapi::api::core::v1::Endpoints;
 use kube::Api;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
-use stoa_harness::problems::ProblemState::{Gone, Listed};
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, problems, wait};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::DeleteParams;
 use kube::{Api, Client};
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, problems, wait};
 use stoa_manifests::kinds::{Constraint, ConstraintOperator, Task, TaskStatus};
 use stoa_manifests::lifecycle::TaskState::{Dropped, Failed, Finished, Running};
 use stoa_manifests::lifecycle::{AWAITS_OTHER_AGENT, HOST_FAILED};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, error, host, objects, wait};
 use kube::api::{Patch, PatchParams};
-use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 use serde_json::json;
+use stoa_harness::{ClusterConfig, TestCluster, error, host, objects, wait};
+use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

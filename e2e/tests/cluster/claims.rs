@@ -5,14 +5,14 @@ mod lost_host;
 use std::path::Path;
 use std::time::Duration;
 
+use kube::Client;
+use rustix::mount::{MountFlags, mount_remount};
+use serde_json::{Value, json};
 use stoa_harness::cluster::{ClusterConfig, TestCluster};
 use stoa_harness::command::CommandOutput;
 use stoa_harness::problems::ProblemState::{Gone, Listed};
 use stoa_harness::{TestResult, connect, error, host, objects, problems, wait};
-use kube::Client;
 use stoa_manifests::lifecycle::TaskState::Finished;
-use rustix::mount::{MountFlags, mount_remount};
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";

@@ -1,9 +1,9 @@
 //! Serving the console and signing in, with the real binary and without a browser.
 
+use serde_json::{Value, json};
 use stoa_harness::cluster::{ClusterConfig, TestCluster};
 use stoa_harness::mesos::http::{self, RawHttpConnection, RawHttpRequest, RawHttpResponse};
 use stoa_harness::{TestResult, connect, host};
-use serde_json::{Value, json};
 
 pub(crate) const FLAGS: [&str; 2] = ["--console-listen", "127.0.0.1:0"];
 

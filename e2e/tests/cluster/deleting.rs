@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
-use stoa_manifests::lifecycle::TaskState::{Running, Unreachable};
 use serde_json::json;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_manifests::lifecycle::TaskState::{Running, Unreachable};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

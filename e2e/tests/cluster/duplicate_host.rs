@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::fs;
 use std::time::Duration;
 
+use kube::Client;
 use stoa_harness::problems::ProblemState::Listed;
 use stoa_harness::process::{ProcessSpec, TestProcess};
 use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, connect, error, host, objects, problems, wait,
 };
-use kube::Client;
 use stoa_manifests::lifecycle::TaskState::{Finished, Running};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

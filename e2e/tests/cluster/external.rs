@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use kube::api::ListParams;
+use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
 use stoa_harness::{
     ClusterConfig, TestCluster, TestError, TestResult, connect, error, host, objects, wait,
 };
-use kube::api::ListParams;
-use kube::{Api, Client, ResourceExt};
 use stoa_manifests::kinds::{Demand, Offer, OfferPhase};
 use stoa_manifests::lifecycle::TaskState::Running;
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

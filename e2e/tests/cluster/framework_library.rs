@@ -9,9 +9,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_harness::process::{self, ProcessSpec, TestProcess};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 

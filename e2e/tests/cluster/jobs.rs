@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
 use kube::Client;
 use serde_json::{Value, json};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use serde_json::json;
 use stoa_harness::haproxy::{API_CONFIG, Haproxy, HaproxyBackend, HaproxyOptions, MESOS_CONFIG};
 use stoa_harness::mesos::scheduler::{TestScheduler, framework_info};
 use stoa_harness::process::{ProcessSpec, TestProcess};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, command, error, host, wait};
 use stoa_mesos_types::wire::MesosWireFormat;
-use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use kube::Api;
 use stoa_harness::problems::ProblemState::{Gone, Listed};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, problems, wait};
-use kube::Api;
 use stoa_manifests::kinds::recovery::RecoveryState;
 use stoa_manifests::kinds::{Agent, AgentPhase};
 use stoa_manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
@@ -63,8 +63,9 @@ fn a_lost_agent_returns_with_its_tasks() {
         let after = objects::wait_for_state(&client, "ends", Finished, TIMEOUT).await?;
         objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
         problems::expect(&client, "Unreachable", Gone).await?;
-        let started =
-            |task: &stoa_manifests::kinds::Task| task.status.as_ref().and_then(|s| s.started_at.clone());
+        let started = |task: &stoa_manifests::kinds::Task| {
+            task.status.as_ref().and_then(|s| s.started_at.clone())
+        };
         assert_eq!(started(&before), started(&after), "it was started again");
         wait::until("the hold to end", TIMEOUT, async || {
             let hold = states.get("cluster").await?.status.unwrap_or_default().hold;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use kube::Api;
 use stoa_harness::command::{self, CommandOutput};
 use stoa_harness::problems::{self, ProblemState::Listed};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, members, objects, wait};
-use kube::Api;
 use stoa_manifests::kinds::ResourcePool;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flate2::read::GzDecoder;
-use stoa_harness::process::{self, ProcessSpec, TestProcess};
-use stoa_harness::{TestResult, command, connect, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;
 use kube::{Api, Client, ResourceExt};
-use stoa_manifests::lifecycle::TaskState::{Finished, Pending};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use stoa_harness::process::{self, ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, command, connect, error, host, objects, wait};
+use stoa_manifests::lifecycle::TaskState::{Finished, Pending};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -4,11 +4,11 @@
 use std::fs;
 use std::time::Duration;
 
+use kube::api::PostParams;
+use serde_json::json;
 use stoa_harness::command::CommandOutput;
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
-use kube::api::PostParams;
 use stoa_manifests::wire::ArchivedImage;
-use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const DATABASE: &str = include_str!("namespace_backup.yaml");

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_harness::cluster::{ClusterConfig, TestCluster};
 use stoa_harness::{connect, error, host, objects, wait};
-use serde_json::{Value, json};
 
 #[test]
 fn overview_shows_use_shares_and_the_reason_to_wait() {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_harness::problems::ProblemState::{Gone, Listed};
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, problems, wait};
 use kube::Client;
 use serde_json::json;
+use stoa_harness::problems::ProblemState::{Gone, Listed};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, problems, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
 use kube::{Api, ResourceExt};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
 use stoa_manifests::explain::Cause;
 use stoa_manifests::kinds::{Agent, Reservation};
 use stoa_manifests::lifecycle::TaskState::Running;

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kube::Client;
 use stoa_harness::process::{ProcessSpec, TestProcess};
 use stoa_harness::{TestResult, connect, error, host, objects, process, wait};
-use kube::Client;
 use stoa_manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use stoa_manifests::lifecycle::TaskState::{Killed, Running};
 

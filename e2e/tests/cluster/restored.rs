@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, host, objects, process, wait};
 use kube::Api;
 use kube::api::DeleteParams;
+use stoa_harness::{ClusterConfig, TestCluster, host, objects, process, wait};
 use stoa_manifests::kinds::{Agent, Task};
 use stoa_manifests::lifecycle::TaskState::{Finished, Pending, Running};
 

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
 use kube::Client;
 use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
 use serde_json::{Value, json};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{MissedTickBehavior, interval};

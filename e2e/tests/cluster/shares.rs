@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use stoa_manifests::lifecycle::TaskState::Running;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,11 +2,11 @@
 //! client of the leader writes it without a pause.
 
 use futures::future::try_join_all;
-use stoa_harness::{ClusterConfig, TestCluster, host};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
+use stoa_harness::{ClusterConfig, TestCluster, host};
 
 const CLIENTS: usize = 100;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use stoa_harness::problems::ProblemState::{Gone, Listed};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, problems, wait};
-use k8s_openapi::jiff::Timestamp;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

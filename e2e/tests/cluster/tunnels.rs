@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_apiserver::pki::ClusterCa;
 use futures::future::try_join_all;
+use http_body_util::BodyExt;
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::ServerName;
+use stoa_apiserver::pki::ClusterCa;
 use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, objects, process,
     wait,
 };
-use http_body_util::BodyExt;
 use stoa_manifests::lifecycle::TaskState::{Finished, Running};
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -138,7 +138,7 @@ async fn open_tunnel(
     let pair = certificates::issue_agent_cert(ca, agent)?;
     let mut roots = RootCertStore::empty();
     roots.add(ca.certificate().clone())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_harness::cluster::{ClusterConfig, TestCluster};
-use stoa_harness::{TestResult, connect, error, host, wait};
 use kube::Client;
-use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadResponse};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::{TestResult, connect, error, host, wait};
+use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadResponse};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

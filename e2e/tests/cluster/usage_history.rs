@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use kube::Client;
+use kube::api::{Api, DeleteParams, PostParams};
+use serde_json::json;
 use stoa_harness::{
     ClusterConfig, TestCluster, TestResult, command, connect, error, host, objects, wait,
 };
-use kube::Client;
-use kube::api::{Api, DeleteParams, PostParams};
 use stoa_manifests::kinds::RestartPolicy;
-use serde_json::json;
 use stoa_usage_history::{UsageHistory, UsageSample};
 
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_harness::cluster::{ClusterConfig, TestCluster};
-use stoa_harness::{TestResult, error, host, objects, wait};
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
+use stoa_harness::cluster::{ClusterConfig, TestCluster};
+use stoa_harness::{TestResult, error, host, objects, wait};
 use stoa_manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
 use stoa_manifests::lifecycle::TaskState::{Finished, Running, Starting};
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

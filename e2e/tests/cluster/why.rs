@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use kube::{Client, ResourceExt};
+use serde_json::{Value, json};
 use stoa_harness::connect::{self, RawResponse};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
-use kube::{Client, ResourceExt};
 use stoa_manifests::lifecycle::TaskState::Running;
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use libtest_mimic::Trial;
 use stoa_harness::host;
 use stoa_harness::prerequisite::Prerequisite;
-use libtest_mimic::Trial;
 use tokio::process::Command;
 
 pub(crate) fn trials() -> Vec<Trial> {

@@ -7,7 +7,6 @@ mod owners;
 use std::path::Path;
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, host, wait};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};
@@ -16,6 +15,7 @@ use kube::{Api, Client, CustomResource, CustomResourceExt, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host, wait};
 
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(40);

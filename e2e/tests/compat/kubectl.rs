@@ -9,8 +9,8 @@ pub(crate) mod tenant;
 
 use std::path::{Path, PathBuf};
 
-use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
 use serde_json::Value;
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
 
 use crate::session::{self, SessionTools};
 

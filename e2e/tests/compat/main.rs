@@ -20,8 +20,8 @@ mod stoa;
 
 use std::process::ExitCode;
 
-use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
+use stoa_harness::prerequisite::Prerequisite;
 
 fn main() -> ExitCode {
     let trials = trials().into_iter().chain(kubectl::apply::trials());

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 use serde_json::Value;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host};
 
 const OBJECTS: &str = "
 apiVersion: apps/v1

@@ -11,11 +11,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use libtest_mimic::Trial;
+use serde_json::{Value, json};
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::process::{self, ProcessSpec, TestProcess};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects, wait};
-use libtest_mimic::Trial;
-use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 const PACKAGE: &str = "controllers/framework/python";

@@ -9,20 +9,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
+use libtest_mimic::Trial;
+use rustix::mount::{MountFlags, mount};
 use stoa_csi::message::{
     AllocateResponse, AllocatedDevice, ContainerAllocation, CsiCall, DeviceIdLists,
     DevicePluginOptions, DevicePluginOptionsRequest, DevicePluginRegistration, ListDevicesRequest,
     PluginDevice, PluginDeviceList,
 };
 use stoa_csi::{GrpcRequest, GrpcResponse, Status};
-use futures::{StreamExt, stream};
 use stoa_harness::cluster::{ClusterConfig, TestCluster};
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::problems::ProblemState::{Gone, Listed};
 use stoa_harness::{TestResult, error, host, objects, problems, wait};
-use libtest_mimic::Trial;
-use rustix::mount::{MountFlags, mount};
 use tonic_prost::ProstCodec;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -263,13 +263,16 @@ async fn device_plugin() -> TestResult<()> {
 /// Starts a plugin with the healthy devices `a` and `c`. Both are a device that containers lack by default.
 async fn register_plugin() -> TestResult<()> {
     let listener = stoa_csi::listen(&Path::new(PLUGINS).join("card.sock"))?;
-    tokio::spawn(stoa_csi::serve(listener, |request| Box::pin(route(request))));
+    tokio::spawn(stoa_csi::serve(listener, |request| {
+        Box::pin(route(request))
+    }));
     let request = DevicePluginRegistration {
         version: "v1beta1".to_owned(),
         endpoint: "card.sock".to_owned(),
         resource_name: "example.com/card".to_owned(),
     };
-    let registered = stoa_csi::call(&Path::new(PLUGINS).join("kubelet.sock"), request, TIMEOUT).await;
+    let registered =
+        stoa_csi::call(&Path::new(PLUGINS).join("kubelet.sock"), request, TIMEOUT).await;
     error::ensure(registered.is_ok(), || format!("{registered:?}"))
 }
 

@@ -4,9 +4,9 @@
 
 use std::ffi::OsString;
 
+use libtest_mimic::Trial;
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
-use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {
     let need = namespaces::unavailable_reason()

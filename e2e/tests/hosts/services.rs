@@ -1,8 +1,8 @@
 //! Services as nftables rules, with real packets. `e2e/clients/services.py` has the scenario.
 
+use libtest_mimic::Trial;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{command, host};
-use libtest_mimic::Trial;
 
 pub(crate) fn trial() -> Trial {
     let mut needs = ["python3", "nft", "unshare"]

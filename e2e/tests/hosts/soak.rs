@@ -3,9 +3,9 @@
 
 use std::process::Command;
 
+use libtest_mimic::Trial;
 use stoa_harness::host;
 use stoa_harness::prerequisite::Prerequisite;
-use libtest_mimic::Trial;
 
 /// Its own network namespace leaves the default ports to other tests.
 const SCRIPT: &str =

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
+use libtest_mimic::Trial;
 use stoa_harness::host;
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
-use libtest_mimic::Trial;
 
 /// Monitoring, policies, certificates, an autoscaler and sign-in.
 pub(crate) fn platform() -> Trial {

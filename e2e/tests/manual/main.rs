@@ -13,9 +13,9 @@ mod tutorials;
 
 use std::process::ExitCode;
 
+use libtest_mimic::Arguments;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{command, host};
-use libtest_mimic::Arguments;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().collect();

@@ -10,10 +10,10 @@
 use std::ffi::OsString;
 use std::fs;
 
+use libtest_mimic::Trial;
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{TestResult, command, containers, error, host};
-use libtest_mimic::Trial;
 
 use crate::page::{self, TutorialCommand, TutorialStep};
 use crate::shell::ReaderShell;

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::{self, MesosWireFormat, RecordIoDecoder};
+use k8s_openapi::ByteString;
+use serde_json::{Value, json};
 use stoa_harness::cluster::{ClusterConfig, TestCluster};
 use stoa_harness::mesos::http::{RawHttpConnection, RawHttpRequest, RawHttpResponse, round_trip};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{TestResult, connect, error, host, wait};
-use k8s_openapi::ByteString;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::{self, MesosWireFormat, RecordIoDecoder};
 
 use crate::lifecycle::start_small_cluster;
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
+use kube::Client;
+use libtest_mimic::Trial;
+use serde_json::{Value, json};
 use stoa_harness::mesos::client::MesosEndpoint;
 use stoa_harness::mesos::http;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{TestResult, connect, error, host, wait};
-use kube::Client;
-use libtest_mimic::Trial;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
 
 use crate::lifecycle::start_small_cluster;
 

@@ -1,10 +1,10 @@
 //! Tests tasks on a custom executor: `stoa_harness::mesos::executor`, started by an agent.
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::mesos::executor::{base64, decode_text};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{TestResult, host};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use crate::lifecycle::start_small_cluster;
 

@@ -3,16 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use libtest_mimic::Trial;
+use serde_json::{Value, json};
 use stoa_harness::cluster::{READY_TIMEOUT, TestCluster};
 use stoa_harness::mesos::executor::base64;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{TestError, TestResult, host, wait};
-use libtest_mimic::Trial;
+use stoa_mesos_types::wire::MesosWireFormat;
 use stoa_runtime::edge::files::run::RunDir;
-use serde_json::{Value, json};
 
 use crate::executor::large_offer;
 use crate::lifecycle::start_small_cluster;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use kube::{Api, Client};
+use serde_json::json;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
-use kube::{Api, Client};
 use stoa_manifests::kinds::Framework;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::json;
+use stoa_mesos_types::wire::MesosWireFormat;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

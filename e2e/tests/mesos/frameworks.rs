@@ -12,10 +12,10 @@ mod singularity;
 
 use std::ffi::OsString;
 
+use libtest_mimic::Trial;
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{TestResult, command, containers, host};
-use libtest_mimic::Trial;
 
 use crate::lifecycle::start_small_cluster;
 

@@ -7,13 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stoa_harness::command::{self, CommandOutput};
-use stoa_harness::mesos::installer::InstallCache;
-use stoa_harness::prerequisite::Prerequisite;
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, wait};
 use kube::Client;
 use libtest_mimic::Trial;
 use serde_json::{Value, json};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::mesos::installer::InstallCache;
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{
+    ClusterConfig, TestCluster, TestResult, certificates, connect, error, host, wait,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(100);
 

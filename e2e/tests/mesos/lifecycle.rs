@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::mesos::client::MesosEndpoint;
 use stoa_harness::mesos::http;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 /// Starts one server and one agent with ample capacity.
 pub(crate) async fn start_small_cluster() -> TestResult<(TestCluster, String)> {

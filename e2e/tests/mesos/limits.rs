@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat::Json;
-use stoa_harness::mesos::scheduler::{self, TestScheduler};
-use stoa_harness::prerequisite::Prerequisite;
-use stoa_harness::{TestResult, connect, error, host, objects, wait};
 use kube::Client;
 use libtest_mimic::Trial;
 use serde_json::{Value, json};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestResult, connect, error, host, objects, wait};
+use stoa_mesos_types::wire::MesosWireFormat::Json;
 
 use crate::lifecycle::start_small_cluster;
 

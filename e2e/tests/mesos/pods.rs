@@ -1,11 +1,11 @@
 //! Tests task groups in the default executor, which Marathon and the DC/OS SDK call pods.
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::cluster::TestCluster;
 use stoa_harness::mesos::http::{self, RawHttpRequest};
 use stoa_harness::mesos::scheduler::{self, TestScheduler, command_task};
 use stoa_harness::{TestResult, host};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use crate::executor::large_offer;
 use crate::lifecycle::start_small_cluster;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
+use serde_json::{Value, json};
 use stoa_harness::mesos::http::{self, RawHttpRequest};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
+use libtest_mimic::Trial;
+use serde_json::json;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{ClusterConfig, TestCluster, error, host, wait};
-use libtest_mimic::Trial;
-use serde_json::json;
+use stoa_mesos_types::wire::MesosWireFormat::Protobuf;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use kube::Api;
+use serde_json::{Value, json};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::mesos::table::{CallTable, TableContext, change_field};
 use stoa_harness::{TestCluster, TestResult, error, host, wait};
-use kube::Api;
 use stoa_manifests::kinds::Framework;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use crate::lifecycle::start_small_cluster;
 

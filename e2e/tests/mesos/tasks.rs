@@ -6,14 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use libtest_mimic::Trial;
+use serde_json::{Value, json};
 use stoa_harness::mesos::executor::base64;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::multi_host::namespaces;
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{TestResult, error, host, wait};
-use libtest_mimic::Trial;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use crate::lifecycle::start_small_cluster;
 

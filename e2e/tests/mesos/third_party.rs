@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use libtest_mimic::Trial;
 use stoa_harness::mesos::flink::{self, Flink};
 use stoa_harness::mesos::installer::InstallCache;
 use stoa_harness::mesos::pymesos::{self, PYTHONS, Python};
@@ -9,7 +10,6 @@ use stoa_harness::mesos::sharing;
 use stoa_harness::mesos::spark::{self, Spark};
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{TestResult, host};
-use libtest_mimic::Trial;
 
 /// Tasks per batch. The `stoa-e2e` command uses 500.
 const TASKS: usize = 40;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::mesos::client::MesosEndpoint;
 use stoa_harness::mesos::http::{RawHttpConnection, RawHttpRequest};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{TestError, TestResult, connect, error, host, process, wait};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use crate::lifecycle::start_small_cluster;
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use kube::Api;
+use kube::api::ListParams;
+use libtest_mimic::Trial;
+use serde_json::{Value, json};
 use stoa_harness::mesos::http::{self, RawHttpRequest};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::prerequisite::Prerequisite;
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
-use kube::Api;
-use kube::api::ListParams;
-use libtest_mimic::Trial;
 use stoa_manifests::kinds::{Reservation, VolumeObject};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

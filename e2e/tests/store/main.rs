@@ -11,8 +11,8 @@ mod store_cluster;
 
 use std::process::ExitCode;
 
-use stoa_harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
+use stoa_harness::prerequisite::Prerequisite;
 
 fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials()).exit_code()

@@ -29,8 +29,8 @@ mod framework;
 mod reservation;
 
 use jiff::Timestamp;
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
 
 pub use container::recent_restart;
 pub use dependency::UnmetDependency;

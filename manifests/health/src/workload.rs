@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
-use stoa_manifests::codec;
-use stoa_manifests::condition::Condition;
-use stoa_manifests::selector::{format_selector, selector_of};
-use stoa_manifests::workload::{ARRAY_MANAGER, IndexParent, IndexParentState, required_completions};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_manifests::condition::Condition;
+use stoa_manifests::selector::{format_selector, selector_of};
+use stoa_manifests::workload::{
+    ARRAY_MANAGER, IndexParent, IndexParentState, required_completions,
+};
 
 use crate::PODS_HEALTHY;
 use crate::dependency::UnmetDependency;

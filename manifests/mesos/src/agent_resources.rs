@@ -8,11 +8,11 @@ mod writes;
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{
     OfferSpec, OfferedReservation, OfferedVolume, TaskSpec, Volume, VolumeReference,
 };
 use stoa_manifests::resources::{CPUS, DISK, Resources};
-use serde_json::{Value, json};
 
 pub use self::operation::{OperationAuthor, OperationError};
 pub use self::writes::{PlannedWrite, ResourceChanges};

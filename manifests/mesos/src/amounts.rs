@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, ResourceList, Resources};
 use serde_json::{Value, json};
+use stoa_manifests::resources::{
+    CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, ResourceList, Resources,
+};
 
 /// Bytes in a Mesos MB.
 const MEGABYTE: i64 = 1 << 20;

@@ -1,9 +1,9 @@
 //! The parts of a `TaskStatus` that Mesos's command executor adds: the results of the task's checks,
 //! and how a task that was killed ends.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::TaskStatus;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use crate::message::MesosTaskStatus;
 

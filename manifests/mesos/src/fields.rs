@@ -4,8 +4,8 @@
 
 use std::sync::LazyLock;
 
-use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::Value;
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 
 use crate::wire;
 

@@ -12,14 +12,14 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{
     KillPolicy, MEMORY_UNLIMITED_BYTES, MesosContainer, MesosTask, Security, TaskSpec,
 };
 use stoa_manifests::resources::{MEM, ResourceList, Resources};
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::message::{DurationInfo, ExecutorInfo, FrameworkInfo, MesosScalar, TaskInfo};
 use crate::{amounts, fields, names};

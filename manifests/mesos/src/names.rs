@@ -2,8 +2,8 @@
 
 mod roles;
 
-use stoa_manifests::kinds::Task;
 use sha2::{Digest, Sha256};
+use stoa_manifests::kinds::Task;
 
 pub use stoa_manifests::kinds::pool::DEFAULT_POOL;
 

@@ -1,7 +1,7 @@
 //! The `network_infos` of a task's status: the address at which the task is reached.
 
-use stoa_manifests::kinds::{MesosTask, TaskStatus};
 use serde_json::json;
+use stoa_manifests::kinds::{MesosTask, TaskStatus};
 
 use crate::message::{MesosTaskStatus, NetworkRequest};
 

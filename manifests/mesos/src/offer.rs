@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{Maintenance, OfferSpec};
 use stoa_manifests::resources::CPUS;
-use serde_json::{Value, json};
 
 use crate::agent_resources::AgentResources;
 use crate::message::without_nulls;

@@ -1,9 +1,9 @@
 //! `MesosResource`: one `Resource` message, with its reservations and its persistent volume.
 
-use stoa_manifests::codec;
-use stoa_manifests::resources::{CPUS, DISK, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use stoa_manifests::codec;
+use stoa_manifests::resources::{CPUS, DISK, Resources};
 
 use crate::{amounts, names};
 

@@ -1,9 +1,9 @@
 //! Converts a task's status to the Mesos `TaskStatus` message.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{AgentPhase, AgentStatus, Task, TaskStatus};
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use crate::message::{FrameworkInfo, MesosContainerStatus, MesosId, MesosTaskStatus};
 

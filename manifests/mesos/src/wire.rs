@@ -16,11 +16,11 @@ mod write;
 
 use std::sync::LazyLock;
 
+use serde_json::Value;
 use stoa_manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES, SCHEDULER_CALL_VALUES_MAX};
 use stoa_proto_codec::error::ProtoDecodeError;
 use stoa_proto_codec::read::{self, ProtoDecodeRules};
 use stoa_proto_codec::table::{self, ProtoSchemaTable};
-use serde_json::Value;
 
 pub use records::{RecordIoDecoder, record};
 

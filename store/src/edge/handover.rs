@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_log_throttle::LogThrottle;
 use openraft::async_runtime::watch::WatchReceiver;
+use stoa_log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use crate::edge::core::ReplicaCore;

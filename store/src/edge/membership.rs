@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use stoa_log_throttle::LogThrottle;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
+use stoa_log_throttle::LogThrottle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

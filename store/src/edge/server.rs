@@ -6,9 +6,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use stoa_log_throttle::LogThrottle;
 use openraft::Snapshot;
 use rustls_pki_types::ServerName;
+use stoa_log_throttle::LogThrottle;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};

@@ -28,12 +28,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rustix::fs::syncfs;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::UnpackedImage;
 use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use stoa_runtime::edge::files::sync_dir;
 use stoa_runtime::edge::kernel::clock;
-use rustix::fs::syncfs;
 use tracing::{info, warn};
 
 use self::layer_checks::LayerChecks;

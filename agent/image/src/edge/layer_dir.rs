@@ -12,8 +12,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use stoa_runtime::edge::files::tree;
-use stoa_runtime::edge::kernel::id_map::{file_owner, opaque_xattr};
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, XattrFlags, chmodat, chownat, fchmod,
     fchown, fgetxattr, flistxattr, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat,
@@ -21,6 +19,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use rustix::time::Timespec;
+use stoa_runtime::edge::files::tree;
+use stoa_runtime::edge::kernel::id_map::{file_owner, opaque_xattr};
 
 use crate::edge::fetch::sandbox::{DIR_FLAGS, Sandbox};
 use crate::layer_entry::{DEFAULT_ACL, is_allowed_xattr};

@@ -8,9 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use jiff::Timestamp;
+use rustix::process::geteuid;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::UnpackedImage;
-use rustix::process::geteuid;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

@@ -14,9 +14,9 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Component, Path, PathBuf};
 
+use rustix::fs::lgetxattr;
 use stoa_runtime::edge::files::tree;
 use stoa_runtime::edge::kernel::id_map::opaque_xattr;
-use rustix::fs::lgetxattr;
 
 use super::layer_dir::FileAttributes;
 

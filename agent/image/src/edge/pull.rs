@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rustix::process::geteuid;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::UnpackedImage;
-use rustix::process::geteuid;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

@@ -8,10 +8,10 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use stoa_client::edge::outgoing::REDIRECTS_MAX;
 use http::header::{ACCEPT, HeaderMap, WWW_AUTHENTICATE};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
+use stoa_client::edge::outgoing::REDIRECTS_MAX;
 use tokio::time::sleep;
 use tracing::debug;
 

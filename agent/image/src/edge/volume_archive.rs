@@ -10,9 +10,9 @@ mod unpack;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ring::digest::{Context, SHA256};
 
 pub use self::pack::{COPY_DEPTH_MAX, pack, pack_copy, pack_copy_below, pack_empty_copy};
 pub use self::unpack::{VolumeUnpackRules, unpack};

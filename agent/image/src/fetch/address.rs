@@ -4,10 +4,10 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use stoa_client::edge::outgoing::resolve_location;
 use http::Uri;
-use stoa_manifests::validate::uris::redacted;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use stoa_client::edge::outgoing::resolve_location;
+use stoa_manifests::validate::uris::redacted;
 
 /// An HTTP(S) URL. It is displayed without its credentials and query.
 #[derive(Clone, PartialEq, Eq)]

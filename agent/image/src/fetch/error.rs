@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use stoa_client::edge::outgoing::FailedResponse;
 use http::StatusCode;
+use stoa_client::edge::outgoing::FailedResponse;
 
 /// Why a file could not be fetched.
 #[derive(Debug, thiserror::Error)]

@@ -1,10 +1,10 @@
 //! Writes the conditions that the agent reports in its Agent object.
 
-use stoa_client::Api;
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::Api;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::Agent;
-use serde_json::json;
 
 /// Sets a condition on the Agent object. The patch is conditional on the resourceVersion, because a
 /// merge patch replaces the whole list of conditions and the servers also write to that list.

@@ -12,9 +12,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
+use rustix::io::Errno;
 use stoa_runtime::RunId;
 use stoa_runtime::edge::kernel::{clock, rootless};
-use rustix::io::Errno;
 use tokio::sync::watch;
 use tracing::warn;
 

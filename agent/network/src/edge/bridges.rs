@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use stoa_client::ListWatchUpdate;
 use k8s_openapi::api::core::v1::ObjectReference;
+use stoa_client::ListWatchUpdate;
 use stoa_manifests::kinds::Task;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::{RunContainers, RunNetwork};

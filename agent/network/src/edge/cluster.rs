@@ -13,14 +13,14 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
 use stoa_client::Api;
 use stoa_client::{Backoff, Reflector, error_chain};
-use kube::api::{Patch, PatchParams};
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::kinds::agent::NETWORK_UNAVAILABLE;
 use stoa_manifests::kinds::pod_network::{POD_NETWORK_NAME, PodBlock, PodNetwork};
 use stoa_runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
-use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

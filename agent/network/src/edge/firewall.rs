@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::{fs, io};
 
-use stoa_runtime::host_problem::HostProblem;
 use rustix::io::Errno;
+use stoa_runtime::host_problem::HostProblem;
 use tracing::info;
 
 use super::mac::agent_id;

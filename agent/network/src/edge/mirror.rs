@@ -1,8 +1,8 @@
 //! In-memory copies of watched objects, for the cluster network and for policies.
 
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::Resource;
 use serde::de::DeserializeOwned;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use tokio::sync::watch;
 
 use super::problem::ProblemCondition;

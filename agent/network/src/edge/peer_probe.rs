@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use stoa_runtime::edge::kernel::rootless;
 use rustix::net::sockopt::{set_ip_tos, set_tcp_user_timeout};
+use stoa_runtime::edge::kernel::rootless;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;

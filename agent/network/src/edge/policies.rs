@@ -8,12 +8,12 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::{ListWatchUpdate, Reflector};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
 use kube::api::ListParams;
+use stoa_client::Api;
+use stoa_client::{ListWatchUpdate, Reflector};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::agent::NETWORK_POLICY_UNENFORCED;
 use stoa_manifests::kinds::peer_set::PeerSet;

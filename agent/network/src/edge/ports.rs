@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use stoa_runtime::edge::kernel::rootless;
 use rustix::net::{SocketFlags, accept_with};
+use stoa_runtime::edge::kernel::rootless;
 use stoa_services::{PortForward, ServiceProtocol};
 use tokio::time::sleep;
 

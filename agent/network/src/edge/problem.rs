@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::{Backoff, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use stoa_client::Api;
+use stoa_client::{Backoff, error_chain};
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::Agent;
 use tokio::sync::watch;

@@ -9,11 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use stoa_log_throttle::LogThrottle;
 use stoa_runtime::RunId;
 use stoa_runtime::edge::kernel::rootless::{self, in_bridge_namespace};
-use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use stoa_services::{ServiceEventRecorder, ServicePortId, ServicePortRoute, ServiceProtocol};
 use tokio::sync::Notify;
 use tracing::{info, warn};

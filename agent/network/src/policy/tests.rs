@@ -1,7 +1,7 @@
 //! Compiles policies for one run, and checks what they allow.
 
-use stoa_manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerSetSpec};
 use serde_json::{Value, json};
+use stoa_manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerSetSpec};
 
 use super::*;
 

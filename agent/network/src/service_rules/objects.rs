@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::net::SocketAddrV4;
 
-use stoa_services::{ServicePortId, ServiceProtocol, SourceRange};
 use sha2::{Digest, Sha256};
+use stoa_services::{ServicePortId, ServiceProtocol, SourceRange};
 
 use super::frontend::{Frontend, FrontendKey, TrafficOrigin};
 use crate::nftables::batch::NftBatch;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::{PilotSpec, RestartPolicy};
 use stoa_manifests::references::TaskReferences;
-use serde::{Deserialize, Serialize};
 
 use super::{
     ContainerRole, ProcessPlan, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,

@@ -1,7 +1,7 @@
 //! Parses seccomp profile files in the format of Docker, Podman and the kubelet.
 
-use stoa_manifests::codec;
 use serde::Deserialize;
+use stoa_manifests::codec;
 
 use crate::confine::capability::bit;
 use crate::confine::seccomp::{

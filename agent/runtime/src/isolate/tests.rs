@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{
     Capabilities, Container, ContainerPort, EnvVar, SeccompProfile, SecretVolumeSource,
     SecurityContext, VolumeMount,
 };
-use stoa_manifests::kinds::{PodSettings, Security, Volume};
 use serde_json::{Value, json};
+use stoa_manifests::kinds::{PodSettings, Security, Volume};
 
 use super::*;
 use crate::ProcessIdentity;

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, SecretKeySelector};
-use stoa_manifests::kinds::{MesosSecretVariable, Task};
 use serde::{Deserialize, Serialize};
+use stoa_manifests::kinds::{MesosSecretVariable, Task};
 
 use super::RunSpec;
 use crate::confine::HostAccount;

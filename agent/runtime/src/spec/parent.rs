@@ -3,8 +3,8 @@
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::VolumeMount;
-use stoa_manifests::kinds::{Task, Volume};
 use serde::{Deserialize, Serialize};
+use stoa_manifests::kinds::{Task, Volume};
 
 use super::RunSpec;
 use crate::container_spec::{NetworkMode, PreparedResources, RunContainers};

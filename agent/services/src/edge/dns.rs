@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, thread};
 
-use stoa_client::recorder::EventReport;
 use domain::base::iana::OptRcode;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ObjectReference;
 use rustix::event::{PollFd, PollFlags, poll};
+use stoa_client::recorder::EventReport;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use stoa_client::edge::event_writer::{EventPacing, EventWriter};
 use stoa_client::rate_limit::TokenRate;
-use stoa_client::recorder::{EventGrouping, EventPolicy, EventReport, event_source, object_reference};
-use k8s_openapi::api::core::v1::ObjectReference;
+use stoa_client::recorder::{
+    EventGrouping, EventPolicy, EventReport, event_source, object_reference,
+};
 
 use super::handle::ServicesHandle;
 use super::limiter::{SHARE_EXCEEDED, ShareLimiter, SharePermit};

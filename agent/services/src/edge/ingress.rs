@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa_client::ListWatchUpdate;
 use futures::future::BoxFuture;
 use k8s_openapi::api::networking::v1::Ingress;
+use stoa_client::ListWatchUpdate;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;

@@ -7,8 +7,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::sync::{Arc, Mutex};
 
-use stoa_client::{Backoff, random_u64};
 use futures::future::BoxFuture;
+use stoa_client::{Backoff, random_u64};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;

@@ -6,12 +6,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stoa_log_throttle::LogThrottle;
-use stoa_manifests::codec;
-use stoa_runtime::edge::files::write_atomic;
 use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use stoa_log_throttle::LogThrottle;
+use stoa_manifests::codec;
+use stoa_runtime::edge::files::write_atomic;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

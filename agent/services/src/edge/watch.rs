@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use futures::future::BoxFuture;
 use kube::Resource;
+use serde::de::DeserializeOwned;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::kinds::Agent;
-use serde::de::DeserializeOwned;
 use tracing::warn;
 
 use super::ambient::now;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::networking::v1::IngressClass;
 use stoa_client::ListWatchUpdate;
 use stoa_client::reflector::{Reflector, WatchedKey};
-use k8s_openapi::api::networking::v1::IngressClass;
 use stoa_manifests::kinds::ingress_parameters::{
     IngressParameters, IngressParametersSpec, parameters_name,
 };

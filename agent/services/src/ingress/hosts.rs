@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_client::ListWatchUpdate;
-use stoa_client::reflector::{Reflector, WatchedChange, WatchedKey, watched_key};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::core::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use stoa_client::ListWatchUpdate;
+use stoa_client::reflector::{Reflector, WatchedChange, WatchedKey, watched_key};
 use stoa_manifests::ingress::{BasicAuth, ClientCertificateAuth, ProblemEffect};
 use stoa_manifests::wire::{ANY_HOST, DEFAULT_HOST, is_builtin_ingress};
-use serde::{Deserialize, Serialize};
 
 use super::classes::{DEFAULT_CLASS, IngressClasses};
 use super::host_settings::VirtualHostSettings;

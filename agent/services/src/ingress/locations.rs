@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_manifests::ingress::location_regex;
 use regex::bytes::Regex;
+use stoa_manifests::ingress::location_regex;
 
 use super::rules::{IngressPathRule, PathKind};
 

@@ -1,10 +1,10 @@
 //! Checks passwords against the hashes that `htpasswd` and `openssl passwd` write.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use stoa_manifests::wire::ConfigData;
 use md5::{Digest, Md5};
 use sha_crypt::{PasswordVerifier, ShaCrypt};
 use sha1::Sha1;
+use stoa_manifests::wire::ConfigData;
 use subtle::ConstantTimeEq;
 
 /// A check then takes a quarter of a second. Tenants choose their hashes, and share the agent's CPUs.

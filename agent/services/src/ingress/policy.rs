@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, COOKIE, HOST, LOCATION, ORIGIN, VARY};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use stoa_manifests::ingress::{
     AccessRules, Canary, CookieAffinity, CorsPolicy, EditedMessage, ExternalAuth, HttpsRedirect,
     Redirects, UrlTemplate, UrlVariable,
 };
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
 use super::request::{ClientRequest, IngressRefusal, normal_target};
 use super::rules::{IngressPathRule, PathKind};

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use stoa_client::recorder::{EventReport, object_reference};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use kube::ResourceExt;
+use regex::bytes::Regex;
+use stoa_client::recorder::{EventReport, object_reference};
 use stoa_manifests::ingress::{
     AccessRules, BackendProtocol, IngressSettings, ProblemEffect, UrlTemplate, path_regex,
 };
@@ -14,7 +15,6 @@ use stoa_manifests::wire::{
     ANY_HOST, SharedName, hosts_without_secret, ingress_certificates, ingress_class,
     ingress_conflicts, ingress_hosts, is_builtin_ingress,
 };
-use regex::bytes::Regex;
 
 use super::classes::DEFAULT_CLASS;
 use super::counters::RequestState;

@@ -1,9 +1,9 @@
 //! Tests of the Ingress's decisions.
 
-use stoa_client::ListWatchUpdate::{Deleted, Item};
 use http::{Request, StatusCode};
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::json;
+use stoa_client::ListWatchUpdate::{Deleted, Item};
 
 use super::hosts::IngressTable;
 use super::path::normalize;

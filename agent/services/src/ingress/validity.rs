@@ -3,8 +3,8 @@
 //! It is only reported. The Ingress serves a certificate regardless, because its clients decide.
 
 use jiff::Timestamp;
-use stoa_manifests::wire::{ANY_HOST, ConfigData, DEFAULT_HOST};
 use rustls_pki_types::CertificateRevocationListDer;
+use stoa_manifests::wire::{ANY_HOST, ConfigData, DEFAULT_HOST};
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};

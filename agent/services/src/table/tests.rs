@@ -1,7 +1,7 @@
 //! Tests of the routing table.
 
-use stoa_client::ListWatchUpdate::{Deleted, Item, Reset, Synced};
 use serde_json::json;
+use stoa_client::ListWatchUpdate::{Deleted, Item, Reset, Synced};
 
 use super::*;
 use crate::fixtures::{service, slice, table};

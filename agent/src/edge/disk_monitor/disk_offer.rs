@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::{Api, error_chain};
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::{Api, error_chain};
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::resources::{DISK, Milli};
 use stoa_runtime::detect::offered_disk;
 use stoa_runtime::disk_space::shortage;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::disk_space::measure;
-use serde_json::json;
 use tokio::task::spawn_blocking;
 use tracing::debug;
 

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::process::geteuid;
 use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
 use stoa_runtime::edge::files::disk_space::measure;
 use stoa_runtime::edge::kernel::clock::is_synchronised;
@@ -10,8 +12,6 @@ use stoa_runtime::edge::kernel::host::{features, is_noexec};
 use stoa_runtime::edge::kernel::selinux::SelinuxMode;
 use stoa_runtime::edge::process::cgroup;
 use stoa_runtime::host_problem::HostProblem;
-use rustix::fs::{StatVfsMountFlags, statvfs};
-use rustix::process::geteuid;
 
 use super::RUN_AS_ROOT;
 use crate::edge::volume::TOOLS_PATH;

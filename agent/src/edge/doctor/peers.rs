@@ -5,9 +5,9 @@
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
-use stoa_client::{Api, SharedServerList, error_chain};
 use futures::{StreamExt, stream};
 use kube::api::ListParams;
+use stoa_client::{Api, SharedServerList, error_chain};
 use stoa_manifests::kinds::pod_network::{PodBlock, PodBlockSpec, PodBlockState, PodRouting};
 use stoa_network::edge::peer_probe::{PeerProbeResult, bridge_mtu, probe_from_host};
 use tokio::task::spawn_blocking;

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
+use rustix::process::geteuid;
 use stoa_mesos_listener::owner::SocketTableRow;
 use stoa_network::VXLAN_PORT;
 use stoa_runtime::edge::kernel::procs;
-use rustix::process::geteuid;
 use tokio::net::TcpSocket;
 
 use super::RUN_AS_ROOT;

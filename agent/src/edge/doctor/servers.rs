@@ -2,13 +2,13 @@
 
 use std::io;
 
-use stoa_client::edge::dialler;
-use stoa_client::edge::join::server_host_port;
 use futures::future::join_all;
 use http::Response;
 use http::header::DATE;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
+use stoa_client::edge::dialler;
+use stoa_client::edge::join::server_host_port;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

@@ -8,15 +8,15 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::header::{ALLOW, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, StatusCode};
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use serde_json::Value;
 use stoa_mesos_listener::{
     MesosBody, MesosRequest, MesosResponse, Options, RecordStreamLimits, Service, record_stream,
     text,
 };
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::process::{follow, sync_result_files};
-use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tracing::debug;

@@ -3,10 +3,10 @@
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
-use stoa_runtime::RunId;
 use serde_json::{Value, json};
+use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_runtime::RunId;
 
 use super::api::{self, ExecutorApiState};
 use super::scope::SandboxScope;

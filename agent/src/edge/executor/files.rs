@@ -11,9 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
+use serde_json::{Map, Value, json};
 use stoa_manifests::url::GoUrl;
 use stoa_mesos_listener::{MesosResponse, RecordStreamLimits, record_stream, text};
-use serde_json::{Map, Value, json};
 use tokio::task::spawn_blocking;
 use tracing::debug;
 

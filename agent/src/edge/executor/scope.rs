@@ -7,9 +7,9 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use stoa_runtime::edge::kernel;
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
+use stoa_runtime::edge::kernel;
 
 /// The sandboxes that a client may read.
 #[derive(Clone, Debug)]

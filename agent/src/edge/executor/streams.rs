@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::RecordSender;
-use stoa_runtime::RunId;
 use serde_json::Value;
+use stoa_mesos_listener::RecordSender;
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
+use stoa_runtime::RunId;
 use tracing::debug;
 
 use super::lock;

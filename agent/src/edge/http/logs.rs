@@ -13,10 +13,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use bytes::Bytes;
-use stoa_client::channel::STDOUT;
-use stoa_client::pipe::{PipeChunk, PipeMessage};
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use stoa_client::channel::STDOUT;
+use stoa_client::pipe::{PipeChunk, PipeMessage};
 use stoa_runtime::edge::files::journal;
 use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use stoa_runtime::edge::files::run::RunDir;

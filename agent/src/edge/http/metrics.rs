@@ -10,14 +10,14 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use stoa_client::SharedServerList;
 use stoa_client::clock::Validity;
 use stoa_manifests::wire::KnownRun;
 use stoa_network::edge::service_table::ServiceTableStats;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::disk_space;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use tokio::sync::{mpsc, oneshot};
 
 use super::probe_counts::ProbeCounts;

@@ -6,9 +6,9 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use futures::StreamExt;
+use serde::Deserialize;
 use stoa_runtime::RunId;
 use stoa_runtime::pilot::IndexRunId;
-use serde::Deserialize;
 
 use super::{LogApiState, check_namespace, index_files, sandbox_archive};
 use crate::edge::executor::files;

@@ -4,12 +4,12 @@ use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::process::getpid;
+use serde_json::json;
 use stoa_runtime::container_spec::{ProcessRecord, RunContainers};
 use stoa_runtime::edge::files::run::RunClaim;
 use stoa_runtime::edge::kernel::{clock, procs};
 use stoa_runtime::{Started, StopReason};
-use rustix::process::getpid;
-use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 

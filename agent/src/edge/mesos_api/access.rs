@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::error_chain;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Request, StatusCode};
+use stoa_client::error_chain;
 use stoa_manifests::wire::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,
     MesosTaskPermission,

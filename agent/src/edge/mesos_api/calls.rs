@@ -1,11 +1,11 @@
 //! Parses the calls of the agent API that act on containers.
 
 use http::StatusCode;
-use stoa_manifests::codec;
-use stoa_mesos_listener::text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_mesos_listener::text;
 
 use super::ApiResult;
 

@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use stoa_client::channel::STDERR;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
+use rustix::process::Signal;
+use serde_json::json;
+use stoa_client::channel::STDERR;
 use stoa_manifests::wire::MesosTaskPermission::{self, Attach, Exec};
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
 use stoa_mesos_listener::{
     MesosRequest, MesosResponse, RecordSender, RecordStreamLimits, RequestBodyStream,
     record_stream, text,
 };
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
 use stoa_runtime::RunId;
 use stoa_runtime::edge::process::follow;
 use stoa_runtime::exit::ToleratedInterruptions;
-use rustix::process::Signal;
-use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tracing::info;
 

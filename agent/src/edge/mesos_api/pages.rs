@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use http::StatusCode;
+use serde_json::{Value, json};
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM};
-use stoa_mesos_types::{amounts, status};
 use stoa_mesos_listener::text;
+use stoa_mesos_types::{amounts, status};
 use stoa_runtime::edge::kernel::clock;
 use stoa_runtime::edge::process::usage::{field, read_or_empty};
-use serde_json::{Value, json};
 
 use super::statistics::ContainerReport;
 use super::{AgentView, ApiResult, MesosAgentApi};

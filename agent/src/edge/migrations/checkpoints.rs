@@ -54,8 +54,8 @@ fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use stoa_runtime::IsolationStep;
     use serde_json::json;
+    use stoa_runtime::IsolationStep;
 
     use super::super::testing::OldDataDir;
     use super::*;

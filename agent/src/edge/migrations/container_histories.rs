@@ -3,11 +3,11 @@
 
 use std::{fs, io};
 
+use serde_json::Value;
 use stoa_runtime::container_spec::{ContainerHistory, ProcessRecord, RestartRules};
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::{unless_corrupt, write_atomic};
 use stoa_runtime::edge::process::follow;
-use serde_json::Value;
 
 use super::{Step, runs_with_file};
 

@@ -53,8 +53,8 @@ fn create_record_file(run: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use stoa_runtime::edge::files::run::RunClaim;
     use serde_json::json;
+    use stoa_runtime::edge::files::run::RunClaim;
 
     use super::super::testing::OldDataDir;
     use super::*;

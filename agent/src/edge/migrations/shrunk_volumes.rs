@@ -27,8 +27,8 @@ fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::kinds::{VolumeObject, VolumeSpec};
     use serde_json::json;
+    use stoa_manifests::kinds::{VolumeObject, VolumeSpec};
 
     use super::super::testing::OldDataDir;
     use super::*;

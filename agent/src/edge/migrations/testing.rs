@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use serde_json::{Value, json};
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::run::RunDir;
-use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Step, list_dir};

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use stoa_runtime::edge::kernel::procs;
 use serde_json::json;
+use stoa_runtime::edge::kernel::procs;
 
 use super::testing::{OldDataDir, remove_lock, snapshot};
 use super::*;

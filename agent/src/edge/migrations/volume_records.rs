@@ -3,10 +3,10 @@
 
 use std::{fs, io};
 
+use serde_json::{Map, Value};
 use stoa_manifests::kinds::{VolumeObject, VolumeSpec};
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::write_atomic;
-use serde_json::{Map, Value};
 
 use super::{Step, list_dir};
 

@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::thread;
 
+use rustix::fs::{Gid, Mode, OFlags, Uid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use stoa_image::edge::fetch::FetchOutcome;
 use stoa_image::edge::fetch::sandbox::Sandbox;
 use stoa_image::fetch::item::{FetchSource, items};
 use stoa_runtime::{ExitCause, HostAccount, RunId, RunSpec};
-use rustix::fs::{Gid, Mode, OFlags, Uid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 

@@ -8,14 +8,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Container;
+use rustix::fs::OFlags;
 use stoa_image::edge::fetch::sandbox::Sandbox;
 use stoa_image::edge::{ImageRequest, PullProgressFn};
 use stoa_image::login::PullSecret;
 use stoa_image::name::PullPolicy;
-use k8s_openapi::api::core::v1::Container;
 use stoa_runtime::container_spec::{RunContainers, UnpackedImage};
 use stoa_runtime::{ExitCause, RunId, RunSpec, StartBlocker};
-use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

@@ -6,12 +6,12 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Component, Path};
 
+use rustix::fs::{OFlags, ResolveFlags};
+use rustix::process::{getegid, geteuid};
 use stoa_runtime::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
 use stoa_runtime::edge::kernel::{host, resolve};
 use stoa_runtime::isolate::{container_plans, find_account};
 use stoa_runtime::{IsolationStep, RunId, RunSpec};
-use rustix::fs::{OFlags, ResolveFlags};
-use rustix::process::{getegid, geteuid};
 use tokio::task::spawn_blocking;
 
 use crate::edge::volume::{PersistentOwner, PersistentVolumes, namespace_files};

@@ -5,13 +5,13 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use stoa_client::{Backoff, error_chain};
 use futures::{StreamExt, TryStreamExt, stream};
+use stoa_client::{Backoff, error_chain};
 use stoa_image::edge::upload::UploadRequest;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadContent};
-use ring::digest::{SHA256, digest};
 use stoa_runtime::container_spec::{PreparedResources, ProcessPlan};
 use stoa_runtime::{ExitCause, IsolationStep, RunId, RunSpec};
 use tokio::sync::watch;

@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use rustix::io::Errno;
 use stoa_runtime::RunId;
 use stoa_runtime::disk_space::DiskShortage;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
@@ -18,7 +19,6 @@ use stoa_runtime::edge::files::journal::journal_path;
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::kernel::procs::{self, ProcStat};
 use stoa_runtime::edge::process::{cgroup, kill};
-use rustix::io::Errno;
 
 /// Bounds the time and the memory of a periodic measurement.
 const FILES_MAX: u64 = 2_000_000;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_client::{Api, error_chain};
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::{Api, error_chain};
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::resources::{CPUS, MEM, Resources};
 use stoa_runtime::detect::offered_resources;
 use stoa_runtime::edge::kernel::host;
-use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{debug, info};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_client::{Api, error_chain};
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::{Api, error_chain};
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::resources::CPUS;
 use stoa_runtime::edge::kernel::clock;
-use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 

@@ -583,7 +583,8 @@ mod tests {
             account: "ann".to_owned(),
         });
         let exit = RunExit::without_start(start_failure("prepare the run", &error), 0);
-        let status = exit.terminal_status(None, stoa_runtime::exit::ToleratedInterruptions::default());
+        let status =
+            exit.terminal_status(None, stoa_runtime::exit::ToleratedInterruptions::default());
         assert_eq!(status.reason, Some("AccountMissing"));
         assert!(status.message.unwrap().contains("h2 has no account \"ann"));
     }

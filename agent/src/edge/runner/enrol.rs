@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stoa_client::{Backoff, SharedServerList, error_chain, random_u64};
 use http::{Request, header};
+use stoa_client::{Backoff, SharedServerList, error_chain, random_u64};
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::token::{JoinRole, JoinToken};
 use stoa_manifests::wire::{JoinRequest, JoinResponse};

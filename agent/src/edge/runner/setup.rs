@@ -202,7 +202,9 @@ impl Service {
             is_in_group: Arc::default(),
             ingress_listeners: self.ingress_listeners.clone(),
             kubelet_port: self.kubelet_port.clone(),
-            has_network_probes: stoa_network::edge::peer_probe::is_supported(&self.options.networks),
+            has_network_probes: stoa_network::edge::peer_probe::is_supported(
+                &self.options.networks,
+            ),
         }
     }
 

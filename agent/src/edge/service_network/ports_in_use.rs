@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::Api;
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::Api;
 use stoa_manifests::kinds::Agent;
 use stoa_network::edge::service_table::ServiceTable;
-use serde_json::json;
 use stoa_services::ServicePortId;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

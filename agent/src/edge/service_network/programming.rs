@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::{Backoff, SharedServerList, error_chain};
 use futures::FutureExt;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
+use stoa_client::Api;
+use stoa_client::{Backoff, SharedServerList, error_chain};
 use stoa_network::edge::NetworkManager;
 use stoa_network::edge::service_table::{ServiceTable, can_program_nftables};
 use stoa_network::service_rules::ServiceHost;

@@ -7,10 +7,10 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 
-use stoa_client::channel::{ChannelFrame, ExecResult, STDERR, STDOUT};
-use stoa_client::edge::socket::WebSocketReader;
 use futures::future::join_all;
 use futures::{Stream, StreamExt};
+use stoa_client::channel::{ChannelFrame, ExecResult, STDERR, STDOUT};
+use stoa_client::edge::socket::WebSocketReader;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::process::follow;

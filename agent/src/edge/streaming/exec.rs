@@ -9,9 +9,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use stoa_client::channel::{self, ChannelFrame, ExecResult, RESIZE, STDERR, STDIN, STDOUT};
 use stoa_client::edge::socket::WebSocketReader;
-use futures::future::join_all;
 use stoa_runtime::edge::kernel::procs;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use stoa_client::channel::{ChannelFrame, ExecResult};
 use stoa_client::edge::socket::WebSocketReader;
-use futures::future::join_all;
 use stoa_runtime::edge::kernel::{dial, procs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -12,11 +12,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
+use serde::Deserialize;
 use stoa_client::channel::{ChannelFrame, ExecResult, PROTOCOLS, STDERR, STDIN, STDOUT};
 use stoa_client::edge::socket::{self, WebSocketReader};
 use stoa_image::edge::load::ImageUpload;
 use stoa_image::loaded::{LoadedImageList, full_name};
-use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

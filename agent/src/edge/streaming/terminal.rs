@@ -5,11 +5,11 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
-use stoa_runtime::edge::kernel;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fchown, fstat, major, minor, open};
 use rustix::process::Uid;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
+use stoa_runtime::edge::kernel;
 use tokio::net::unix::pipe;
 
 /// Major and minor number of the `ptmx` device.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::edge::socket::WebSocketReader;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use stoa_client::edge::socket::WebSocketReader;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;

@@ -4,10 +4,10 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use stoa_client::channel::{PROTOCOLS, UNVERSIONED_PROTOCOL};
-use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use futures::future::BoxFuture;
 use hyper::upgrade::OnUpgrade;
+use stoa_client::channel::{PROTOCOLS, UNVERSIONED_PROTOCOL};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use tokio::sync::Semaphore;
 use tracing::debug;
 

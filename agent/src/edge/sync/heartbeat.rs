@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use http::Request;
 use stoa_client::{
     Api, Backoff, FailureStatus, RequestRouting, SharedServerList, error_chain, random_u64,
 };
-use http::Request;
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::wire::{Heartbeat, HeartbeatAck};

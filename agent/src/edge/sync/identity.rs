@@ -4,13 +4,13 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use stoa_client::clock::Validity;
-use stoa_manifests::wire::JoinResponse;
 use rcgen::{CertificateParams, KeyPair};
-use stoa_runtime::edge::files::write_atomic;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
+use stoa_client::clock::Validity;
+use stoa_manifests::wire::JoinResponse;
+use stoa_runtime::edge::files::write_atomic;
 
 /// The agent's client certificate and key, and the CAs that it trusts.
 #[derive(Debug)]

@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use stoa_client::random_u64;
 use futures::FutureExt;
 use futures::future::OptionFuture;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use stoa_client::random_u64;
 use stoa_manifests::codec;
 use stoa_manifests::wire::{Heartbeat, HeartbeatSerial};
 use stoa_runtime::edge::files::write_marker;
 use stoa_runtime::edge::kernel::clock;
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

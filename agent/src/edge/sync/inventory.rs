@@ -10,11 +10,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use stoa_client::{Backoff, error_chain};
 use http::Request;
+use stoa_client::{Backoff, error_chain};
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::restore::KnownVolume;
-use stoa_manifests::wire::{AgentInventory, DeletedTask, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use stoa_manifests::wire::{
+    AgentInventory, DeletedTask, INVENTORY_RUNS_MAX, InventoryAck, KnownRun,
+};
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::write_atomic;

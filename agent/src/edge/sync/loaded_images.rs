@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Request;
 use stoa_client::ApiRequestError;
 use stoa_client::edge::exchange;
-use http::Request;
 use stoa_image::edge::ImageManager;
 use stoa_image::loaded::ArchiveListing;
 use stoa_manifests::codec;

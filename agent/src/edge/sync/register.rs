@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stoa_client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
+use serde_json::{Map, Value, json};
+use stoa_client::Api;
 use stoa_manifests::kinds::agent::{NETWORK_PROBES, ignored_label_warning};
 use stoa_manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use stoa_manifests::resources::{ResourceList, Resources};
 use stoa_runtime::edge::kernel::host;
-use serde_json::{Map, Value, json};
 use tracing::warn;
 
 use super::address::AddressTracker;

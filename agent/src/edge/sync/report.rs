@@ -1,11 +1,13 @@
 //! Reports task statuses to the servers, one transaction per batch.
 
+use serde_json::{Value, json};
 use stoa_client::transaction::{PATH, UnresolvedTransaction, WrittenObject, WrittenObjects};
 use stoa_client::{Backoff, TransactionOutcome, error_chain, submit_as};
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
 use stoa_manifests::kinds::API_VERSION;
 use stoa_runtime::RunId;
-use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::{debug, info};
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use stoa_client::{Backoff, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use stoa_client::{Backoff, error_chain};
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::{Agent, AgentPhase};
 use stoa_network::edge::agent_condition::write_condition;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use stoa_client::pin;
 use rustls::crypto::ring;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, Error, ServerConfig};
+use stoa_client::pin;
 use tokio::sync::watch;
 
 use super::identity::AgentIdentity;
@@ -54,7 +54,7 @@ fn client_config(identity: &AgentIdentity) -> Result<ClientConfig, Error> {
 
 /// Builds the server configuration, which accepts no certificate, or one from the cluster's CA.
 fn server_config(identity: &AgentIdentity) -> Result<ServerConfig, Error> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let roots = Arc::new(pin::root_store(&identity.ca)?);
     let clients = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
     let clients = clients

@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use stoa_runtime::edge::files::tree;
-use stoa_runtime::edge::kernel::clock;
-use stoa_runtime::edge::kernel::id_map::file_owner;
 use rustix::fs::{
     AtFlags, Dir, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, open, openat, readlinkat,
     renameat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
+use stoa_runtime::edge::files::tree;
+use stoa_runtime::edge::kernel::clock;
+use stoa_runtime::edge::kernel::id_map::file_owner;
 
 use crate::volume::{VolumeFile, VolumeFiles};
 

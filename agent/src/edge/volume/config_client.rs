@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use stoa_client::error_chain;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use stoa_manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
-use stoa_runtime::container_spec::RunContainers;
-use stoa_runtime::edge::kernel::clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use stoa_client::error_chain;
+use stoa_manifests::wire::{
+    ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult,
+};
+use stoa_runtime::container_spec::RunContainers;
+use stoa_runtime::edge::kernel::clock;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::timeout;

@@ -20,11 +20,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use stoa_client::Backoff;
-use stoa_csi::message::StringMap;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::SecretReference;
+use stoa_client::Backoff;
+use stoa_csi::message::StringMap;
 use stoa_manifests::csi::CsiSecret;
 use stoa_manifests::wire::{CsiInstruction, CsiRequest, CsiResponse};
 use stoa_runtime::RunId;

@@ -14,15 +14,15 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
+use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, chown, open, openat};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, mount};
 use stoa_manifests::resources::Milli;
 use stoa_runtime::disk_space::FilesystemStats;
 use stoa_runtime::edge::files::disk_space::measure;
 use stoa_runtime::edge::kernel;
 use stoa_runtime::edge::kernel::host;
 use stoa_runtime::edge::kernel::id_map::file_owner;
-use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, chown, open, openat};
-use rustix::io::Errno;
-use rustix::mount::{MountFlags, mount};
 use tracing::{info, warn};
 
 use super::volume_dirs::{create_dir, is_mounted};

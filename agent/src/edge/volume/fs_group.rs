@@ -6,8 +6,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use stoa_runtime::edge::kernel::id_map::file_owner;
 use rustix::fs::{Mode, OFlags, open};
+use stoa_runtime::edge::kernel::id_map::file_owner;
 
 /// Deeper directories keep their group, because each level holds two file descriptors.
 const DEPTH_MAX: usize = 128;

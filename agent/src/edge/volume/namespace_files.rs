@@ -9,11 +9,11 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use stoa_image::edge::volume_archive::USER_XATTR;
-use stoa_runtime::edge::kernel::host::NAMESPACE_USER_IDS;
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Uid, XattrFlags, chownat, fstat, getxattr, open, setxattr,
 };
+use stoa_image::edge::volume_archive::USER_XATTR;
+use stoa_runtime::edge::kernel::host::NAMESPACE_USER_IDS;
 
 /// Deeper directories keep their owner, because each level holds two file descriptors.
 const DEPTH_MAX: usize = 128;

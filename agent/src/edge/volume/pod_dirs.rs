@@ -10,12 +10,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use rustix::io::Errno;
+use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use stoa_manifests::kinds::Volume;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::SHM_VOLUME;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use rustix::io::Errno;
-use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use tracing::warn;
 
 use super::PersistentVolumes;

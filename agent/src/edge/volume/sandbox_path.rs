@@ -3,12 +3,12 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::OFlags;
 use stoa_image::edge::fetch::sandbox::Sandbox;
 use stoa_image::fetch::sandbox_path::SandboxPath;
 use stoa_manifests::kinds::SandboxVolume;
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use rustix::fs::OFlags;
 
 /// Creates the path if it is missing, and returns the sandbox that it is in. The mount resolves the
 /// path inside that sandbox, because a task may have put symlinks there.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use rustix::mount::{MountPropagationFlags, mount_change};
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 
 use super::csi::forget_publications;
 use super::volume_dirs::{create_dir, unmount_below};

@@ -9,10 +9,12 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::core::v1::Container;
 use kube::client::Body;
-use stoa_manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, TaskConfigResult, config_key};
+use serde_json::{Value, json};
+use stoa_manifests::wire::{
+    ConfigData, ConfigRequest, ConfigResponse, TaskConfigResult, config_key,
+};
 use stoa_runtime::container_spec::{ContainerRole, RunContainer};
 use stoa_runtime::{ExitCause, RunExit};
-use serde_json::{Value, json};
 
 use super::*;
 

@@ -7,10 +7,10 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use stoa_runtime::RunId;
-use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, MountFlags, UnmountFlags, fsopen, mount, unmount};
+use stoa_runtime::RunId;
+use stoa_runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use tracing::warn;
 
 use crate::volume::mounts_below;

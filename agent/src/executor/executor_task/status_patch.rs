@@ -1,8 +1,8 @@
 //! The next status patch of an `ExecutorTask`: a pending update, or a transition inferred from the
 //! state of its executor.
 
-use stoa_manifests::lifecycle::{KILL_REQUESTED, TaskEvent};
 use serde_json::Value;
+use stoa_manifests::lifecycle::{KILL_REQUESTED, TaskEvent};
 
 use super::{ExecutorLiveness, ExecutorTask, LaunchLoss, WriteDue, is_terminal_status};
 use crate::executor::call::string_at;

@@ -4,9 +4,9 @@
 //! often be stale. A report of progress needs none: it sets only `status.pilot`, and a pilot has one
 //! attempt. A report of the state keeps it, because it replaces the conditions of other writers too.
 
+use serde_json::{Value, json};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_runtime::RunId;
-use serde_json::{Value, json};
 
 use super::{ReportContent, ReportDue, RunEntry, StatusReport};
 use crate::task::pilot::{PilotPosition, RowContext};

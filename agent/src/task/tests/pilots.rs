@@ -1,8 +1,8 @@
 //! Scenarios of a pilot: its ranges reach the supervisor, and its journal reaches the servers.
 
+use serde_json::Value;
 use stoa_manifests::kinds::PilotStatus;
 use stoa_runtime::pilot::{IndexExit, IndexRunId, JournalUpdate};
-use serde_json::Value;
 
 use super::*;
 

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use stoa_manifests::pattern;
 use regex::Regex;
+use stoa_manifests::pattern;
 
 use super::{FunctionResult, string_value};
 use crate::eval::{CostMeter, Error};

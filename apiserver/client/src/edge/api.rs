@@ -11,9 +11,9 @@ use futures::future::BoxFuture;
 use kube::api::{DeleteParams, GetParams, ListParams, ObjectList, Patch, PatchParams, PostParams};
 use kube::core::{PartialObjectMeta, TypeMeta};
 use kube::{Client, Error, Resource, Result};
-use stoa_manifests::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use stoa_manifests::codec;
 
 use crate::path::{CollectionPath, checked_segment};
 use crate::raw_objects::RawList;

@@ -13,8 +13,8 @@ use kube::api::{ListParams, WatchParams};
 use kube::client::Body;
 use kube::core::PartialObjectMeta;
 use kube::{Client, Resource};
-use stoa_manifests::codec;
 use serde::de::DeserializeOwned;
+use stoa_manifests::codec;
 
 use super::exchange;
 use super::list_watch::{ListWatchSource, ListWatcher, WatchEventStream};

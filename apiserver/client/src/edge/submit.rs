@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use http::{Request, header};
 use kube::client::Body;
-use stoa_manifests::bundle::Transaction;
 use serde::Serialize;
+use stoa_manifests::bundle::Transaction;
 use tokio::time::Instant;
 
 use super::ambient::new_uuid;

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use stoa_mesos_listener::{Options, RecordStreamLimits, owner};
 use rustls::crypto::ring;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
+use stoa_mesos_listener::{Options, RecordStreamLimits, owner};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
@@ -36,7 +36,7 @@ async fn connections_may_be_encrypted() {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let certificate = made.cert.der().clone();
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::hint::black_box;
 
-use stoa_client::{ListWatchUpdate, Reflector};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
+use stoa_client::{ListWatchUpdate, Reflector};
 
 /// The type of the Secrets that can define principals.
 pub(super) const SECRET_TYPE: &str = "kubernetes.io/basic-auth";

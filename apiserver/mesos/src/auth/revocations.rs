@@ -1,7 +1,7 @@
 //! A cache of user Revocations, which invalidate passwords as well as tokens.
 
-use stoa_client::{ListWatchUpdate, Reflector};
 use jiff::Timestamp;
+use stoa_client::{ListWatchUpdate, Reflector};
 use stoa_manifests::kinds::Revocation;
 
 /// All Revocations that name a user: the user, and a time in Unix seconds. The user's credentials

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use kube::Client;
 use kube::api::{GetParams, ListParams, PostParams};
+use serde::de::DeserializeOwned;
+use stoa_client::Api;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use stoa_manifests::kinds::Revocation;
 use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec};
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use stoa_client::Api;
 use kube::Client;
 use kube::api::{GetParams, ListParams};
+use serde_json::Value;
+use stoa_client::Api;
 use stoa_manifests::kinds::{Agent, Reservation, VolumeObject};
 use stoa_manifests::wire::{MesosAccessRequest, MesosAccessResponse};
-use serde_json::Value;
 
 use super::lease;
 use crate::auth::MesosAuthenticator;

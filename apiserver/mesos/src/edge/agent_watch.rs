@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use stoa_client::{Backoff, ObjectWatcher, Reflector};
 use kube::Client;
+use stoa_client::{Backoff, ObjectWatcher, Reflector};
 use stoa_manifests::kinds::Agent;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;

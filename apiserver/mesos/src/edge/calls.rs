@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::Api;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::Api;
 use stoa_manifests::kinds::{Agent, Framework, FrameworkSpec, Letter, Refusal, Task};
+use stoa_mesos_listener::{MesosResponse, text};
 use stoa_mesos_types::message::{
     AcknowledgeCall, ExecutorMessageCall, InverseOffersCall, MesosTaskStatus, ReconcileCall,
     RequestCall, RolesCall, SchedulerCall, TaskCall, without_nulls,
 };
 use stoa_mesos_types::{launch, names, status};
-use stoa_mesos_listener::{MesosResponse, text};
-use serde_json::json;
 use uuid::Uuid;
 
 use super::framework_stream::{self, FrameworkStream};
@@ -101,7 +101,10 @@ fn response(done: kube::Result<()>) -> MesosResponse {
         Err(error) => {
             let status = StatusCode::from_u16(status_code(&error))
                 .unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-            text(status, stoa_client::ApiRequestError::from(error).to_string())
+            text(
+                status,
+                stoa_client::ApiRequestError::from(error).to_string(),
+            )
         }
     }
 }

@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kube::Client;
+use serde_json::{Value, json};
 use stoa_client::Api;
 use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
-use kube::Client;
 use stoa_manifests::kinds::{Framework, Offer, Task};
+use stoa_mesos_listener::RecordSender;
 use stoa_mesos_types::message::FrameworkInfo;
 use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::RecordSender;
-use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::{StreamExt, TryStreamExt, stream};
+use kube::api::DeleteParams;
+use serde_json::Value;
 use stoa_client::Api;
 use stoa_client::transaction::{self, UnresolvedTransaction};
 use stoa_client::{Backoff, TransactionOutcome};
-use futures::{StreamExt, TryStreamExt, stream};
-use kube::api::DeleteParams;
 use stoa_manifests::bundle::Transaction;
 use stoa_manifests::kinds::{Acceptance, Offer, OfferSpec, Reservation};
 use stoa_mesos_types::message::{MesosTaskStatus, OfferOperation, OffersCall};
 use stoa_mesos_types::names;
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 

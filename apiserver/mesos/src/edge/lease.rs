@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use stoa_client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::{ListParams, Patch, PatchParams};
-use stoa_manifests::kinds::Framework;
 use serde_json::json;
+use stoa_client::Api;
+use stoa_manifests::kinds::Framework;
 use tokio_util::sync::CancellationToken;
 
 use super::subresources::status_code;

@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use stoa_client::Api;
 use http::{HeaderValue, Method, StatusCode};
+use serde_json::Value;
+use stoa_client::Api;
 use stoa_manifests::kinds::{Connection, Framework};
 use stoa_manifests::value_budget::{BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX};
+use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
 use stoa_mesos_types::message::SchedulerCall;
 use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
-use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 

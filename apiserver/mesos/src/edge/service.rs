@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::Api;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Client;
 use kube::core::PartialObjectMeta;
+use stoa_client::Api;
 use stoa_mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

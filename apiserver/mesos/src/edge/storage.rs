@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::transaction::{self, UnresolvedTransaction};
-use stoa_client::{ApiRequestError, Backoff, TransactionOutcome};
 use http::{HeaderValue, Method, StatusCode, header};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{ListParams, ObjectMeta};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use stoa_client::Api;
+use stoa_client::transaction::{self, UnresolvedTransaction};
+use stoa_client::{ApiRequestError, Backoff, TransactionOutcome};
 use stoa_manifests::bundle::{Transaction, TransactionOperation};
 use stoa_manifests::codec;
 use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::auth::MesosCaller;
 use crate::operator::check_cross_site;

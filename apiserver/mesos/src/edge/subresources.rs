@@ -1,14 +1,16 @@
 //! Requests to subresources of Stoa's API that `kube` has no method for.
 
-use stoa_client::transaction::WrittenObjects;
-use stoa_client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use stoa_manifests::kinds::{API_VERSION, Offer, Refusal};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use stoa_client::transaction::WrittenObjects;
+use stoa_client::{Backoff, TransactionOutcome};
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
+use stoa_manifests::kinds::{API_VERSION, Offer, Refusal};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 const JSON: &str = "application/json";
@@ -117,10 +119,13 @@ impl SubresourceClient {
         let transaction = Transaction::new(Vec::new(), removals.iter().map(operation).collect());
         let path = stoa_client::transaction::PATH;
         let backoff = Backoff::constant(0);
-        let outcome =
-            stoa_client::submit_as::<WrittenObjects>(&self.client, path, transaction, backoff, |_| {
-                false
-            });
+        let outcome = stoa_client::submit_as::<WrittenObjects>(
+            &self.client,
+            path,
+            transaction,
+            backoff,
+            |_| false,
+        );
         matches!(outcome.await, TransactionOutcome::Applied(_))
     }
 

@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::Api;
 use http::{Response, StatusCode};
 use kube::api::PostParams;
 use kube::core::ObjectMeta;
+use serde_json::Value;
+use stoa_client::Api;
 use stoa_manifests::kinds::{Connection, Framework, ResourcePool, ResourcePoolSpec};
+use stoa_mesos_listener::{
+    MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream,
+};
 use stoa_mesos_types::message::{FrameworkInfo, MesosId, SubscribeCall};
 use stoa_mesos_types::names;
 use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
-use serde_json::Value;
 use uuid::Uuid;
 
 use self::connection::{record_connection, record_disconnect, wait_for_handover};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
-use stoa_manifests::kinds::{Agent, Reservation, VolumeObject};
 use serde_json::Value;
+use stoa_manifests::kinds::{Agent, Reservation, VolumeObject};
 
 use super::snapshot::{OperatorSnapshot, SnapshotKind, key};
 use super::totals::SnapshotTotals;

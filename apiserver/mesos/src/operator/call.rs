@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use http::{Method, StatusCode};
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
+use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 
 use super::change::maintenance;
 use super::edge::details;

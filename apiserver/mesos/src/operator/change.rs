@@ -11,9 +11,9 @@ pub(crate) mod pools;
 
 pub(crate) mod reservations;
 
+use serde_json::Value;
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::kinds::API_VERSION;
-use serde_json::Value;
 
 /// Builds a write to a `stoa.dev` object. Cluster-scoped objects have an empty namespace.
 pub(crate) fn operation(

@@ -1,8 +1,8 @@
 //! `OperatorError`: an error response with the status code that Mesos would use.
 
+use http::StatusCode;
 use stoa_client::FailureStatus;
 use stoa_client::transaction::UnresolvedTransaction;
-use http::StatusCode;
 use stoa_mesos_listener::{MesosResponse, text};
 
 /// An error response of the operator API.

@@ -1,9 +1,9 @@
 //! Converts object changes to operator API events.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{Agent, AgentPhase, Framework};
 use stoa_mesos_types::names;
 use stoa_mesos_types::status::state;
-use serde_json::{Value, json};
 
 use super::message;
 use super::snapshot::SnapshotKey;

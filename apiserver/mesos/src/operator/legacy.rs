@@ -5,9 +5,9 @@ mod item;
 
 use std::cmp::Ordering;
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{Agent, AgentPhase};
 use stoa_mesos_types::names;
-use serde_json::{Value, json};
 
 use super::master_details::MasterDetails;
 use super::message;
@@ -260,7 +260,11 @@ pub(crate) fn roles(
 /// of being reported as 0.
 fn amounts(exact: &stoa_manifests::resources::Resources) -> Value {
     let scalars = exact.scalars();
-    let scalars =
-        scalars.map(|(name, n)| (name.to_owned(), json!(stoa_mesos_types::amounts::to_scalar(name, n))));
+    let scalars = scalars.map(|(name, n)| {
+        (
+            name.to_owned(),
+            json!(stoa_mesos_types::amounts::to_scalar(name, n)),
+        )
+    });
     scalars.collect::<serde_json::Map<_, _>>().into()
 }

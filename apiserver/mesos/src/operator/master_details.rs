@@ -1,8 +1,8 @@
 //! This server's identity, version and flags, as the operator API reports them.
 
 use jiff::Timestamp;
-use stoa_mesos_types::message::{MasterInfo, without_nulls};
 use serde_json::{Map, Value, json};
+use stoa_mesos_types::message::{MasterInfo, without_nulls};
 
 use super::counters::MessageCounters;
 use super::message::unix_seconds;

@@ -1,6 +1,7 @@
 //! Builds v1 operator API messages from the snapshot.
 
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
 use stoa_manifests::resources::{CPUS, REVOCABLE_CPUS, ResourceList, Resources};
@@ -8,7 +9,6 @@ use stoa_mesos_types::message::{FrameworkInfo, MesosId, OperatorTask, without_nu
 use stoa_mesos_types::resource::ResourceFormat;
 use stoa_mesos_types::status::{FrameworkCapabilities, state};
 use stoa_mesos_types::{amounts, names, offer};
-use serde_json::{Value, json};
 
 use super::snapshot::{SnapshotKey, mesos_framework_id};
 use super::task_summary::{MesosTaskSummary, charged};

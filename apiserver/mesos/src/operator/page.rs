@@ -2,10 +2,10 @@
 
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::value_budget::{VALUES_MAX, check_json};
 use stoa_mesos_listener::{MesosRequest, MesosResponse, text};
-use serde_json::{Value, json};
 
 use super::call::execute_mutation;
 use super::change::maintenance;

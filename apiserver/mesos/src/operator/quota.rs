@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::Quota;
 use stoa_manifests::resources::{PORTS, ResourceList, Resources, canonical};
 use stoa_mesos_types::message::{SetQuotaRequest, UpdateQuotaCall};
 use stoa_mesos_types::{amounts, names};
-use serde_json::{Map, Value, json};
 
 use super::snapshot::OperatorSnapshot;
 use super::totals::{SnapshotTotals, add};

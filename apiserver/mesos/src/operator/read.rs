@@ -1,8 +1,8 @@
 //! Responses to the read-only calls of the v1 operator API.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::AgentPhase;
 use stoa_mesos_types::names;
-use serde_json::{Value, json};
 
 use super::message;
 use super::quota;

@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use stoa_manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use stoa_manifests::kinds::{
+    Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject,
+};
 
 use super::event;
 use super::task_summary::MesosTaskSummary;

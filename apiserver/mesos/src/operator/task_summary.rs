@@ -1,10 +1,10 @@
 //! `MesosTaskSummary`: the parts of a task that lists and totals need. The full object is many
 //! times larger.
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{ResourceList, Resources};
-use serde_json::{Map, Value, json};
 
 use crate::scheduler::revision_of;
 

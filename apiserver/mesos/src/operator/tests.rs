@@ -6,8 +6,8 @@ mod changes;
 
 mod pages;
 
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use serde_json::{Value, json};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 
 use super::master_details::MasterDetails;
 use super::read::{self, OperatorView};

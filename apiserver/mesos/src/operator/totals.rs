@@ -157,7 +157,8 @@ impl<'a> SnapshotTotals<'a> {
                 .get(&(namespace, summary.framework.as_str()))
                 .copied()
         };
-        own.or_else(first).unwrap_or(stoa_mesos_types::names::DEFAULT_POOL)
+        own.or_else(first)
+            .unwrap_or(stoa_mesos_types::names::DEFAULT_POOL)
     }
 
     /// Returns the list in which Mesos would show the task.

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::snapshot::{KINDS, OperatorSnapshot, SnapshotIndex, SnapshotKind};
-use stoa_manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
+use stoa_manifests::kinds::{
+    Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject,
+};
 
 /// What a caller may read, as a set of (kind, namespace) pairs. An empty namespace means all
 /// namespaces.

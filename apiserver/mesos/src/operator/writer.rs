@@ -1,8 +1,8 @@
 //! `ResponseWriter`: serializes a large response incrementally, so that it is never fully in memory
 //! as `Value`s.
 
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use serde_json::{Map, Value};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 
 /// Number of list items that are encoded in one protobuf fragment. Larger batches use more memory.
 /// Smaller batches repeat the enclosing fields more often.

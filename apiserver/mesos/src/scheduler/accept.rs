@@ -7,12 +7,14 @@ mod operation;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use stoa_manifests::kinds::{AcceptedTask, OfferSpec, TaskSpec};
 use stoa_mesos_types::agent_resources::{AgentResources, ResourceChanges};
-use stoa_mesos_types::message::{ExecutorInfo, FrameworkInfo, MesosLabels, OfferOperation, TaskInfo};
+use stoa_mesos_types::message::{
+    ExecutorInfo, FrameworkInfo, MesosLabels, OfferOperation, TaskInfo,
+};
 use stoa_mesos_types::status::FrameworkCapabilities;
 use stoa_mesos_types::{launch, names};
-use serde_json::Value;
 
 use super::events;
 
@@ -181,8 +183,10 @@ impl AcceptPlanner<'_> {
             ("TASK_ERROR", reason)
         };
         let status = stoa_mesos_types::status::from_master(ids, state, reason, message, self.now_s);
-        let status =
-            stoa_mesos_types::status::for_framework(status, FrameworkCapabilities::from_info(self.info));
+        let status = stoa_mesos_types::status::for_framework(
+            status,
+            FrameworkCapabilities::from_info(self.info),
+        );
         self.plan.rejections.extend(status.map(events::update));
     }
 
@@ -264,7 +268,8 @@ fn selectable_labels(all: &MesosLabels) -> BTreeMap<String, String> {
     let valid = all.labels.iter().filter_map(|label| {
         let key = &label.key;
         let value = &label.value;
-        let problem = stoa_manifests::names::label_key(key).or(stoa_manifests::names::label_value(value));
+        let problem =
+            stoa_manifests::names::label_key(key).or(stoa_manifests::names::label_value(value));
         (problem.is_none() && !key.contains("stoa.dev/"))
             .then(|| (key.to_owned(), value.to_owned()))
     });

@@ -101,7 +101,8 @@ fn uuid_error(text: &str) -> Option<String> {
 /// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
 pub(crate) fn framework_info_error(info: &FrameworkInfo) -> Option<String> {
-    if let Some(reason) = stoa_mesos_types::fields::rejection("FrameworkInfo", &info.clone().into()) {
+    if let Some(reason) = stoa_mesos_types::fields::rejection("FrameworkInfo", &info.clone().into())
+    {
         return Some(reason);
     }
     let capabilities = stoa_mesos_types::status::FrameworkCapabilities::from_info(info);
@@ -117,7 +118,10 @@ pub(crate) fn framework_info_error(info: &FrameworkInfo) -> Option<String> {
                 .to_owned(),
         );
     }
-    if let Some(reason) = info.known_id().and_then(stoa_mesos_types::names::id_problem) {
+    if let Some(reason) = info
+        .known_id()
+        .and_then(stoa_mesos_types::names::id_problem)
+    {
         return Some(format!("'FrameworkInfo.id' {reason}"));
     }
     let timeout = info.failover_timeout;
@@ -167,7 +171,9 @@ pub(crate) fn updated_info(
 /// Returns the roles of a framework. A single-role framework defaults to `*`.
 #[must_use]
 pub(crate) fn roles(info: &FrameworkInfo) -> Vec<String> {
-    if !info.roles.is_empty() || stoa_mesos_types::status::FrameworkCapabilities::from_info(info).multi_role {
+    if !info.roles.is_empty()
+        || stoa_mesos_types::status::FrameworkCapabilities::from_info(info).multi_role
+    {
         return info.roles.clone();
     }
     vec![info.role.as_deref().unwrap_or("*").to_owned()]

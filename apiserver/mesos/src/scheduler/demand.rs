@@ -1,10 +1,10 @@
 //! Converts REQUEST and `offer_filters` to the demand of a Framework.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{OfferMinimum, TaskDemand};
 use stoa_manifests::resources::ResourceList;
 use stoa_mesos_types::message::{FrameworkInfo, RequestCall, ResourceQuantities};
 use stoa_mesos_types::{amounts, names};
-use serde_json::{Value, json};
 
 use super::check;
 

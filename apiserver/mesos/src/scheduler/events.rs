@@ -1,7 +1,7 @@
 //! Builds the events of the scheduler API.
 
-use stoa_mesos_types::message::MesosTaskStatus;
 use serde_json::{Value, json};
+use stoa_mesos_types::message::MesosTaskStatus;
 
 /// Seconds between heartbeats, as in Mesos.
 pub(crate) const HEARTBEAT_INTERVAL_S: u32 = 15;

@@ -6,7 +6,9 @@ use stoa_manifests::kinds::{
     Constraint, ConstraintOperator, FrameworkSpec, HOSTNAME_ATTRIBUTE, OfferMinimum, Scheduler,
 };
 use stoa_manifests::pattern;
-use stoa_mesos_types::message::{AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall};
+use stoa_mesos_types::message::{
+    AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall,
+};
 use stoa_mesos_types::names;
 
 use super::{check, demand};

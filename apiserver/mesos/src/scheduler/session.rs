@@ -13,11 +13,11 @@ mod task_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{Framework, Offer, OfferPhase, OfferSpec};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_mesos_types::message::{FrameworkInfo, MesosTaskStatus};
 use stoa_mesos_types::status::FrameworkCapabilities;
-use serde_json::{Value, json};
 
 use self::acknowledgements::AcknowledgementState;
 pub(crate) use self::inverse::MaintenanceWindowsByAgent;
@@ -255,8 +255,13 @@ impl SchedulerSession {
             return None;
         }
         let role = stoa_mesos_types::names::role(&offer.spec.pool);
-        let mut shown =
-            stoa_mesos_types::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
+        let mut shown = stoa_mesos_types::offer::to_mesos(
+            &name,
+            &offer.spec,
+            &role,
+            address,
+            self.capabilities,
+        );
         let executors = self.executor_ids(&offer.spec.agent).into_iter();
         let executors: Vec<Value> = executors.map(|id| json!({"value": id})).collect();
         if !executors.is_empty() {

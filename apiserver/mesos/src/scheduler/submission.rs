@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use stoa_client::FailureStatus;
 use kube::core::response::StatusCause;
+use serde_json::json;
+use stoa_client::FailureStatus;
 use stoa_manifests::accept::RefusalCause;
 use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
 use stoa_manifests::kinds::{API_VERSION, Acceptance, Conversion};
 use stoa_mesos_types::agent_resources::PlannedWrite;
-use serde_json::json;
 
 /// Returns the guards and operations of writes to Reservations and Volumes.
 pub(crate) fn transaction(namespace: &str, writes: &[PlannedWrite]) -> Transaction {

@@ -6,9 +6,9 @@
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::ObjectMeta;
-use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 
 use super::{StorageRefusal, VALUE_BYTES_MAX, check_name};
 

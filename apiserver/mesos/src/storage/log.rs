@@ -6,9 +6,9 @@
 
 use k8s_openapi::ByteString;
 use kube::api::ObjectMeta;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::codec;
-use serde::{Deserialize, Serialize};
 
 use super::layout::{StorageLayout, StoredValue, StoredValueHeader};
 use super::{StorageOutcome, StoragePlan, StorageRefusal};

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use stoa_apiserver::{Handle, Options, Service};
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
+use stoa_apiserver::{Handle, Options, Service};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;

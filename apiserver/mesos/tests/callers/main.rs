@@ -8,7 +8,6 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_apiserver::{Options, Service};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -16,11 +15,12 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::api::DeleteParams;
 use kube::{Api, Client};
+use serde_json::{Value, json};
+use stoa_apiserver::{Options, Service};
 use stoa_mesos_listener::MesosRequest;
 use stoa_mesos_listener::owner::{ConnectionOrigin, SocketOwner};
 use stoa_mesos_master::MasterContext;
 use stoa_mesos_master::auth::{MesosAuthenticator, MesosCaller};
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

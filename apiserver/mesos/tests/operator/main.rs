@@ -5,15 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_apiserver::{Options, Service};
 use http::{HeaderValue, Method, Request};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use kube::Client;
+use serde_json::{Value, json};
+use stoa_apiserver::{Options, Service};
 use stoa_mesos_listener::{MesosBody, MesosRequest};
 use stoa_mesos_master::auth::MesosCaller;
 use stoa_mesos_master::{MasterContext, operator};
-use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use stoa_manifests::codec;
 use serde_json::{Map, Value};
+use stoa_manifests::codec;
 
 use super::literal::OrderedJson;
 

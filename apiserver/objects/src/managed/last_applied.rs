@@ -2,8 +2,8 @@
 //! annotation count as kubectl's, and the annotation is kept up to date
 //! (`managedfields/internal/lastapplied*.go`).
 
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
 
 use super::apply::Applier;
 use super::conflict::Conflict;

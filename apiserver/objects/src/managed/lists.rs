@@ -5,9 +5,9 @@
 //! A rule belongs to a type or to a field of a type, so `PodSpec.containers` is merged alike in
 //! every kind that has a `PodSpec`. Without a rule, lists are atomic and maps are granular.
 
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout, ProtoOptions};
-use serde_json::{Value, json};
 
 use crate::protobuf::tables;
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use stoa_manifests::value_budget::PROBLEMS_MAX;
 use serde_json::{Map as Fields, Value};
+use stoa_manifests::value_budget::PROBLEMS_MAX;
 
 use super::element::Element;
 use super::entries::element;

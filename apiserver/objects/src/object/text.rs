@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::PodStatus;
-use stoa_manifests::codec::{self, JsonFields};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use stoa_manifests::codec::{self, JsonFields};
 use stoa_store::KvItem;
 
 use super::sorted::write_sorted;

@@ -1,11 +1,11 @@
 //! Converts a decoded protobuf message to the JSON that Go writes for the same object.
 
 use jiff::Timestamp;
+use serde_json::{Map, Value};
 use stoa_manifests::codec;
 use stoa_manifests::value_budget::{ValueBudget, count_json};
 use stoa_proto_codec::error::ProtoDecodeError;
 use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout};
-use serde_json::{Map, Value};
 
 use super::tables::message_of;
 

@@ -1,8 +1,8 @@
 //! Removes the values that Go's encoder omits, by the `omitempty` tags in the tables. A spec then
 //! equals itself after it has passed through a Go client, which the checks of immutable fields rely on.
 
-use stoa_proto_codec::table::{ProtoCardinality, ProtoMessageLayout};
 use serde_json::{Map, Value};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoMessageLayout};
 
 use super::tables;
 

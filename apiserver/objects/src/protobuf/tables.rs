@@ -15,7 +15,9 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use stoa_proto_codec::table::{self, ProtoField, ProtoFieldType, ProtoMessageLayout, ProtoSchemaTable};
+use stoa_proto_codec::table::{
+    self, ProtoField, ProtoFieldType, ProtoMessageLayout, ProtoSchemaTable,
+};
 
 /// Returns the parsed `kinds.txt`.
 pub(crate) fn table() -> &'static ProtoSchemaTable {

@@ -32,9 +32,9 @@ use std::sync::{Arc, OnceLock};
 use k8s_openapi::Resource;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
-use stoa_manifests::jsonpath::JsonPathExpr;
 use schemars::JsonSchema;
 use serde_json::{Value, json};
+use stoa_manifests::jsonpath::JsonPathExpr;
 
 use self::schema::schema_of;
 use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, Subresources};

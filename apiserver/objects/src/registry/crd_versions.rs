@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stoa_manifests::schema;
 use serde_json::Value;
+use stoa_manifests::schema;
 use stoa_store::KvItem;
 
 use super::ResourceDescriptor;

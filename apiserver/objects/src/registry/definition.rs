@@ -12,10 +12,10 @@ mod path;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_manifests::jsonpath::JsonPathExpr;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::schema::FieldErrorReason;
-use serde_json::Value;
 
 use self::fields::{Crd, CrdColumn, CrdSpec, CrdVersionSpec};
 use super::crd_versions::CrdVersions;

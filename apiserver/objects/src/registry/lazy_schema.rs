@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
 
 use crate::rules::ValidationRules;
 

@@ -3,8 +3,8 @@
 
 mod logic;
 
-use stoa_cel::flag;
 use serde_json::Value;
+use stoa_cel::flag;
 
 use crate::status::StatusCause;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_cel::{CelProgram, CelType, flag, map_value_schema};
 use serde_json::Value as Json;
+use stoa_cel::{CelProgram, CelType, flag, map_value_schema};
 
 use crate::status::StatusCause;
 

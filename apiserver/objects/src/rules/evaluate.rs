@@ -2,11 +2,11 @@
 //! `schema/cel/validation.go`). Transition rules run where old and new values can be correlated. A
 //! rule that fails on an unchanged value is ignored (ratcheting).
 
+use serde_json::Value as Json;
 use stoa_cel::{
     CelProgram, CostBudget, EvaluationError, Value, ValueShape, VariableResolver, flag,
     map_value_schema,
 };
-use serde_json::Value as Json;
 
 use super::compile::{RuleNode, ValidationRule};
 use crate::status::StatusCause;

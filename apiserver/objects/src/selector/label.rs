@@ -1,7 +1,7 @@
 //! Label selectors: `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>5`.
 
-use stoa_manifests::selector::LabelOperator;
 use serde_json::{Map, Value};
+use stoa_manifests::selector::LabelOperator;
 
 use crate::status::StatusError;
 

@@ -1,8 +1,8 @@
 //! Errors of admission: denials by webhooks and policies, and the internal errors that make the
 //! engine recompute a write.
 
-use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::Value;
+use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 
 use super::{GroupResource, InternalReason, StatusCause, StatusError};
 

@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
+use serde_json::Value;
 use stoa_manifests::schema::{FieldError, FieldErrorReason};
 use stoa_manifests::validate::causes::FieldCauses;
-use serde_json::Value;
 
 /// The API group and plural of a resource, as error messages name it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use stoa_manifests::value_budget;
 use serde_json::{Map, Value};
+use stoa_manifests::value_budget;
 
 use super::{
     ORDER_PREFIX, PATCH_DIRECTIVE, PatchContext, directive, duplicate_keys, merge_map,

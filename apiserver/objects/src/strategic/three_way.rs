@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_manifests::codec;
 use serde_json::{Map, Value};
+use stoa_manifests::codec;
 
 use super::list::order_by_rank;
 use crate::managed::last_applied::{BYTES_MAX, annotation};

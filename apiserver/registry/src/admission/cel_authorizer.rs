@@ -73,9 +73,9 @@ impl AdmissionAuthorizer {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use stoa_cel::{CelProgram, CostBudget, Value};
     use stoa_objects::keys::ObjectKeyParts;
-    use serde_json::json;
 
     use super::*;
     use crate::rbac::parse::RbacObject;

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_cel::{CelProgram, CelType, CostBudget, EvaluationError, Value, VariableResolver};
 use serde_json::Value as Json;
+use stoa_cel::{CelProgram, CelType, CostBudget, EvaluationError, Value, VariableResolver};
 
 use super::variables::{namespace_schema, request_schema};
 

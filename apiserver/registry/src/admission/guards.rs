@@ -4,9 +4,11 @@
 //! count as true. A wildcard is no rule for Stoa's kinds either: Gatekeeper, for example, gets every
 //! object, and allows those for which it has no constraint.
 
-use stoa_manifests::kinds::GROUP;
-use stoa_objects::registry::builtin::admission::{MUTATING, MUTATING_POLICIES, POLICIES, VALIDATING};
 use serde_json::Value;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::registry::builtin::admission::{
+    MUTATING, MUTATING_POLICIES, POLICIES, VALIDATING,
+};
 
 use super::matching::AdmissionMatcher;
 use super::snapshot::AdmissionSnapshot;

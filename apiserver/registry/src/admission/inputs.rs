@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_cel::{CelResourceAttributes, CostBudget, Error, Value, ValueShape, VariableResolver};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::Value as Json;
+use stoa_cel::{CelResourceAttributes, CostBudget, Error, Value, ValueShape, VariableResolver};
 use stoa_manifests::codec;
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{RequestAttributes, User};
 use stoa_objects::{keys, object};
-use serde_json::Value as Json;
 
 use super::expression::{Expression, ExpressionError};
 use super::matching::{AdmissionRequest, labels_match, with_type_meta};

@@ -5,6 +5,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::{Task, TaskSpec};
 use stoa_manifests::resources::{
     GPUS, MEM, Milli, ResourceList, amount_text, canonical, kubernetes_name, quantity_text,
@@ -12,7 +13,6 @@ use stoa_manifests::resources::{
 use stoa_manifests::storage::STORAGE;
 use stoa_objects::registry::builtin::admission::{LIMIT_RANGES, RAISE_LIMITS_ANNOTATION};
 use stoa_objects::{keys, object, partial, partial_structs};
-use serde_json::{Map, Value, json};
 
 use crate::field::{Field, field};
 use crate::staged_txn::StagedTxn;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::selector::{self, matches_json_labels};
 use stoa_objects::metadata;
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::user::User;
-use serde_json::Value;
 
 use super::webhook_calls::WebhookCalls;
 use crate::authorize::Authorizer;

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use stoa_cel::OBJECT_COST_MAX;
 use json_patch::PatchOperation;
+use serde_json::{Value, json};
+use stoa_cel::OBJECT_COST_MAX;
 use stoa_manifests::codec;
 use stoa_objects::managed::{merge, validate};
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use super::evaluation::conditions_match;
 use super::inputs::{BindingFailure, Inputs, RequestData, params};

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use serde_json::Value as Json;
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::status::StatusError;
 use stoa_objects::{metadata, partial, partial_structs};
-use serde_json::Value as Json;
 
 use super::audit_annotations::{self, AuditAnnotations};
 use super::evaluation::{self, PolicyResult, PolicyViolation};

@@ -37,14 +37,14 @@ use bytes::Bytes;
 use displacement::{NewWork, NewWorkClass};
 use displacement_plan::DisplacementPlan;
 use k8s_openapi::api::core::v1::ScopeSelector;
+use measure::ClaimQuotaUsage;
+use scopes::QuotaScopes;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::resources::Milli;
 use stoa_manifests::storage::VOLUME_NAMESPACE;
-use measure::ClaimQuotaUsage;
 use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object, partial, partial_structs};
-use scopes::QuotaScopes;
-use serde_json::{Value, json};
 use stoa_store::{KvItem, StoreView};
 
 use super::limits::Amounts;

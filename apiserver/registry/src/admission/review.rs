@@ -3,12 +3,12 @@
 //! Rules and texts: Kubernetes' `pkg/admission/plugin/webhook/request/admissionreview.go`.
 
 use k8s_openapi::api::authentication::v1::UserInfo;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::value_budget::{VALUES_MAX, check_json};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::user::User;
 use stoa_objects::{byte_fields, partial, partial_structs};
-use serde_json::{Value, json};
 
 use super::matching::AdmissionRequest;
 use super::versioned::VersionedObjects;

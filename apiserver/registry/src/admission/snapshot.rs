@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::derived::{Derive, KeyRevision};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::registry::builtin::admission::{
     BINDINGS, GROUP, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES, VALIDATING,
 };
 use stoa_objects::{keys, object};
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::matching::AdmissionMatcher;

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use serde_json::{Value as Json, json};
+use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 
 use super::expression::{Declarations, ExpectedType, Expression, VariableTypes};
 use super::snapshot::str_field;

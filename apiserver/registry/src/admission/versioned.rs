@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_objects::conversion::PendingConversion;
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::matching::AdmissionRequest;
 use super::webhook_calls::WebhookCalls;

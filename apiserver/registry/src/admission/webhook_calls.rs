@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use stoa_objects::conversion::{self, PendingConversion};
-use stoa_objects::status::StatusError;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use stoa_objects::conversion::{self, PendingConversion};
+use stoa_objects::status::StatusError;
 
 use super::audit_annotations::AuditAnnotations;
 use super::review::AdmissionResponse;

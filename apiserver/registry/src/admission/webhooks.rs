@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceRegistry;
 use stoa_objects::status::StatusError;
 use stoa_objects::webhook::WebhookClientConfig;
-use serde_json::Value;
 
 use super::evaluation;
 use super::guards::exempt_resources;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use k8s_openapi::api::admissionregistration::v1::{ParamRef, WebhookClientConfig};
+use serde_json::Value;
 use stoa_manifests::kinds::{GROUP, STAGE_LAST, StoaKindInfo};
 use stoa_objects::registry::builtin::{self, CRD_GROUP, admission};
 use stoa_objects::{metadata, partial, partial_structs};
-use serde_json::Value;
 
 use crate::admission::matching::labels_match;
 use crate::kinds::ResourceId;

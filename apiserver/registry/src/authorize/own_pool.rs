@@ -3,12 +3,12 @@
 //! The rule covers only `get`. Lists, watches and views share their encoded objects between callers,
 //! so they need a role.
 
+use serde_json::json;
 use stoa_manifests::kinds::ResourcePool;
 use stoa_objects::keys;
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{RequestAttributes, User};
-use serde_json::json;
 
 use super::{AllowReason, Authorizer, GROUP, RoleSource};
 
@@ -48,8 +48,8 @@ impl Authorizer {
             // The user may have lost the permission since the request was authorised.
             Some(AllowReason::OwnPool) | None => {}
         }
-        let mut pool: ResourcePool =
-            stoa_manifests::codec::from_value(&response.to_value()).map_err(StatusError::internal)?;
+        let mut pool: ResourcePool = stoa_manifests::codec::from_value(&response.to_value())
+            .map_err(StatusError::internal)?;
         if let Some(spending) = pool.status.as_mut().and_then(|it| it.spending.as_mut()) {
             spending
                 .namespaces

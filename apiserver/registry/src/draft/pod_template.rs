@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use stoa_manifests::kinds::{Network, PodSettings, TaskStatus};
 use serde_json::Value;
+use stoa_manifests::kinds::{Network, PodSettings, TaskStatus};
 use stoa_store::KvItem;
 
 use super::DraftObject;

@@ -13,13 +13,13 @@ pub(crate) mod ranges;
 
 pub(crate) mod webhooks;
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_objects::registry::builtin::admission::{
     BINDINGS, GROUP, LIMIT_RANGES, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES,
     QUOTAS, VALIDATING,
 };
 use stoa_objects::status::StatusCause;
-use serde_json::{Map, Value, json};
 
 use crate::kinds::ResourceStrategy;
 

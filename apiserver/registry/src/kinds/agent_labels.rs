@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{CsiPlugin, VERSION};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::AGENTS;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::draft::DraftObject;
 use crate::kinds::ObjectChange;

@@ -1,5 +1,6 @@
 //! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{
     Agent, GROUP, Offer, OfferPhase, Reservation, ResourcePoolSpec, VOLUME_FINALIZER, VolumeObject,
     VolumePhase,
@@ -9,7 +10,6 @@ use stoa_manifests::storage::VOLUME_NAMESPACE;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusCause;
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use crate::draft::DraftObject;
 use crate::field::{Field, field};

@@ -1,8 +1,8 @@
 //! APIService: a group version that an extension server serves.
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use stoa_manifests::names;
 use serde_json::Value;
+use stoa_manifests::names;
 
 use super::{AgeFormatter, FieldCauses, KindStrategy, STATUS};
 

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
+use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_manifests::validate::{SpecKind, placement};
-use serde_json::{Value, json};
 
 use super::pod::{self, PREEMPTION_POLICIES, SYSTEM_PRIORITIES};
 use super::{AgeFormatter, FieldCauses, KindStrategy, quantity};

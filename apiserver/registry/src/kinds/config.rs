@@ -3,12 +3,12 @@
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 use base64::{Engine as _, alphabet};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use serde_json::{Map, Value, json};
 use stoa_manifests::names;
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_manifests::validate::base64 as rules;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::{Map, Value, json};
 
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceStrategy, id_of};

@@ -10,11 +10,11 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
 };
+use serde_json::{Value, json};
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_manifests::{codec, names};
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::{MASTERS, RequestAttributes};
-use serde_json::{Value, json};
 
 use self::conditions::{Condition, FINAL, has_condition};
 use super::causes::indexed;

@@ -1,13 +1,13 @@
 //! CustomResourceDefinition: defaults, structural validation, and the status conditions that make
 //! it served.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use stoa_objects::registry::definition;
 use stoa_objects::registry::definition::fields::{Crd, CrdCondition, CrdSpec, CrdStatus};
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{metadata, partial};
-use serde_json::{Value, json};
 
 use crate::draft::DraftObject;
 use crate::kinds::{FieldCauses, ObjectChange, ObjectDeletion, ResourceStrategy};

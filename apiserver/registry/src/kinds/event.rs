@@ -3,12 +3,12 @@
 //! fields have core/v1's names, also in error messages, as in Kubernetes.
 
 use k8s_openapi::api::core::v1::Event;
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::registry::builtin::event::EVENT_TIMES;
 use stoa_objects::status::StatusCause;
 use stoa_objects::{metadata, partial};
-use serde_json::Value;
 
 use super::time;
 use crate::event_fields::{EventFields, EventSourceFields};
@@ -190,8 +190,8 @@ fn same(one: Option<&Value>, other: Option<&Value>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use stoa_objects::registry::builtin;
     use serde_json::json;
+    use stoa_objects::registry::builtin;
 
     fn fields(group: &str, object: &Value, old: Option<&Value>) -> Vec<String> {
         let resource = builtin::descriptors()

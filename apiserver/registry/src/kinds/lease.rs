@@ -2,8 +2,8 @@
 //! `pkg/apis/coordination/validation`).
 
 use k8s_openapi::api::coordination::v1::Lease;
-use stoa_objects::status::StatusCause;
 use serde_json::Value;
+use stoa_objects::status::StatusCause;
 
 use super::time;
 use crate::kinds::{ResourceStrategy, id_of};

@@ -16,9 +16,9 @@ use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus};
 use stoa_manifests::names;
 use stoa_manifests::resources::ResourceList;
 
+use serde_json::Value;
 use stoa_manifests::validate::placement::EFFECTS;
 use stoa_objects::status::StatusCause;
-use serde_json::Value;
 
 use super::causes::{FieldCauses, indexed};
 use super::quantity::{self, Quantities};

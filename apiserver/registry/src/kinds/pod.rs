@@ -30,10 +30,10 @@ pub mod pair;
 use k8s_openapi::api::core::v1::{
     Container, EphemeralContainer, Pod, PodSpec, PodTemplate, Toleration,
 };
-use stoa_manifests::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use stoa_manifests::names;
 
 use super::{AgeFormatter, FieldCauses, KindStrategy};
 use crate::kinds::ResourceStrategy;
@@ -195,6 +195,7 @@ fn as_container(ephemeral: &EphemeralContainer) -> Container {
 
 /// Converts between two types by the fields that they have in common.
 pub(super) fn convert<T: DeserializeOwned + Default>(from: &impl Serialize) -> T {
-    let converted = serde_json::to_value(from).and_then(|tree| stoa_manifests::codec::from_value(&tree));
+    let converted =
+        serde_json::to_value(from).and_then(|tree| stoa_manifests::codec::from_value(&tree));
     converted.unwrap_or_default()
 }

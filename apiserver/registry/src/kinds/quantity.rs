@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use stoa_manifests::resources::{Milli, QuantityError, ResourceList, kubernetes_name, quantity_text};
 use serde_json::Value;
+use stoa_manifests::resources::{
+    Milli, QuantityError, ResourceList, kubernetes_name, quantity_text,
+};
 
 /// Amounts by resource name.
 pub(super) type Quantities = BTreeMap<String, Quantity>;

@@ -4,12 +4,12 @@ use k8s_openapi::api::rbac::v1::{
     AggregationRule, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef,
     Subject,
 };
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_manifests::validate::placement;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusCause;
 use stoa_objects::{partial, partial_structs};
-use serde_json::Value;
 
 use super::causes::indexed;
 use crate::draft::DraftObject;

@@ -5,10 +5,10 @@ pub mod token;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_objects::status::StatusCause;
 use stoa_objects::{partial, partial_structs};
-use serde_json::Value;
 
 partial_structs! {
     /// The fields of a Secret that the server reads. The data is in Base64.

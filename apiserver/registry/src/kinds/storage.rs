@@ -11,13 +11,13 @@ mod csi;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_manifests::resources::{Milli, QuantityError};
 use stoa_manifests::storage::{
     BLOCK, CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER, READ_WRITE_ONCE_POD,
 };
 use stoa_objects::metadata;
-use serde_json::Value;
 
 use super::FieldCauses;
 use crate::draft::DraftObject;

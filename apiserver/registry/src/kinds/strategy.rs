@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::Resource;
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::User;
-use serde_json::Value;
 
 use crate::authorize::Authorizer;
 use crate::draft::DraftObject;

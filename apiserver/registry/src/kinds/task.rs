@@ -15,13 +15,13 @@ pub(crate) mod queue_time;
 mod earlier_runs;
 mod pilot;
 
+use serde_json::Value;
 use stoa_manifests::kinds::{GROUP, Task, TaskStatus};
 use stoa_manifests::lifecycle::{TaskEvent, TaskState, next_state};
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::{MASTERS, User};
-use serde_json::Value;
 
 use crate::draft::DraftObject;
 use crate::eviction_migration;

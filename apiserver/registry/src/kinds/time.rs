@@ -1,8 +1,8 @@
 //! Normalises times with microseconds (`MicroTime`) to six decimals.
 
 use jiff::Timestamp;
-use stoa_objects::status::StatusError;
 use serde_json::Value;
+use stoa_objects::status::StatusError;
 
 /// Normalises the times at these JSON pointers. Absent ones stay absent.
 ///

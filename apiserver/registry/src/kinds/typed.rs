@@ -1,10 +1,10 @@
 //! Builds the strategy of a kind from rules on its type.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_objects::protobuf::omitempty::omit_zero_values;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::Value;
 
 use super::{id_of, quantity};
 use crate::draft::{self, DraftObject, TypedObject};

@@ -25,10 +25,10 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::selector::{format_selector, matches_labels, selector_of};
 use stoa_manifests::validate::placement;
-use serde_json::Value;
 
 use super::pod::template;
 use super::{FieldCauses, STATUS};

@@ -4,9 +4,9 @@
 //! Job is in its template, because new Pods must get it too.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::metadata;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::{Step, edit, keys_of};
 use crate::kinds::pod::pair::task_key;

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::ingress::IngressSettings;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::{Step, keys_of};
 use crate::staged_txn::StagedTxn;

@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, VolumeObject};
 use stoa_manifests::restore::{CLAIM_ANNOTATION, ClaimRecord};
 use stoa_manifests::storage::VOLUME_NAMESPACE;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{Step, edit, keys_of};
 use crate::staged_txn::StagedTxn;

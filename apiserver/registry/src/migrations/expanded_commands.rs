@@ -9,9 +9,9 @@
 //! covers what was submitted while the servers were being upgraded. Groups wait for the second, because a
 //! leader of 0.5.0 would take the change of an entry for an edit, and run ended members again.
 
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, GroupMember, TaskSpec, escape_references};
-use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};
 use crate::task_fields::decode_spec;

@@ -3,9 +3,9 @@
 //! Builds up to commit cc235a3 did not record it, and later releases took the Secret's creation instead.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::metadata;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::{Step, keys_of};
 use crate::kinds::secret::token::NAME_ANNOTATION;

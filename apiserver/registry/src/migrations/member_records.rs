@@ -4,12 +4,12 @@
 //! deleted, and must not be created again.
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, GroupMember, MemberStatus};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};
 use crate::staged_txn::StagedTxn;

@@ -4,9 +4,9 @@
 //! subscription stores them in `demand.poolMinimums`.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::{Step, keys_of};
 use crate::staged_txn::StagedTxn;

@@ -2,12 +2,12 @@
 //! which prune by label could delete them.
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::storage::VOLUME_NAMESPACE;
 use stoa_objects::keys;
 use stoa_objects::object::{self, ObjectText};
-use serde_json::{Value, json};
 use stoa_store::{KvItem, StoreView};
 
 use super::Step;

@@ -2,13 +2,13 @@
 //! which a leader can tell that it has started from a snapshot.
 
 use bytes::Bytes;
+use serde_json::json;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::recovery::{
     RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus,
 };
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
-use serde_json::json;
 
 use super::Step;
 use crate::staged_txn::StagedTxn;

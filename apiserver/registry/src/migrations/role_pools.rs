@@ -9,12 +9,12 @@
 //! framework would otherwise lose its data.
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{API_VERSION, GROUP};
 use stoa_mesos_types::message::FrameworkInfo;
 use stoa_mesos_types::names;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata, object};
-use serde_json::{Value, json};
 
 use super::{Step, keys_of};
 use crate::staged_txn::StagedTxn;

@@ -5,10 +5,10 @@
 //! come from there, and it is not outdated afterwards.
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{GROUP, TaskStatus};
 use stoa_manifests::lifecycle;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use super::{Step, edit, keys_of};
 use crate::staged_txn::StagedTxn;

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_objects::keys;
-use serde_json::{Value, json};
 use stoa_store::StoreView;
 
 use super::{Step, keys_of};

@@ -2,9 +2,9 @@
 //! In a cluster with later servers, they changed and deleted objects without their claims.
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_objects::{keys, metadata, object};
-use serde_json::{Value, json};
 use stoa_store::StoreView;
 
 use super::Step;

@@ -6,11 +6,11 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{Step, edit, keys_of};
 use crate::staged_txn::StagedTxn;

@@ -21,11 +21,11 @@ pub(super) const STEP: Step = Step {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
     use stoa_manifests::data_version::DataVersion;
     use stoa_manifests::kinds::TaskStatus;
     use stoa_manifests::lifecycle::{self, migrations::STOP_DIGEST};
     use stoa_objects::keys;
-    use serde_json::{Value, json};
 
     use super::*;
     use crate::data_version::VersionRecord;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_objects::user::User;
 use stoa_objects::{keys, metadata, object};
-use serde_json::Value;
 use stoa_store::{MemoryStore, StoreView};
 
 use super::Step;

@@ -1,8 +1,8 @@
 //! When the data version rises, and which steps a cluster needs.
 
+use serde_json::json;
 use stoa_manifests::data_version::DataVersion;
 use stoa_objects::keys;
-use serde_json::json;
 
 use super::testing::TestStore;
 use super::{current_record, steps_up_to};

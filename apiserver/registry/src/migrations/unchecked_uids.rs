@@ -5,10 +5,10 @@
 //! sets the same value would change nothing.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
 use stoa_objects::metadata;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::{Step, keys_of};
 use crate::plugins::namespace_uid;
@@ -51,8 +51,8 @@ fn migrate(
 
 #[cfg(test)]
 mod tests {
-    use stoa_objects::keys;
     use serde_json::json;
+    use stoa_objects::keys;
 
     use super::*;
     use crate::migrations::testing::TestStore;

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use stoa_manifests::dependency::{WorkKind, WorkRef, annotation_entries};
-use stoa_manifests::workload::{AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, IndexSet, is_array};
+use stoa_manifests::workload::{
+    AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, IndexSet, is_array,
+};
 use stoa_objects::keys;
 use stoa_objects::status::{StatusCause, StatusError};
 

@@ -3,13 +3,13 @@
 //! Kubernetes' NodeRestriction.
 
 use k8s_openapi::api::core::v1::Event;
+use serde_json::{Map, Value};
 use stoa_manifests::kinds::agent::ignored_label_warning;
 use stoa_manifests::kinds::{Agent, AgentSpec, TaskSpec, VOLUME_FINALIZER, VolumeObject};
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceOrigin;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::AGENTS;
-use serde_json::{Map, Value};
 
 use crate::field::{Field, field};
 use crate::kinds::agent_labels;

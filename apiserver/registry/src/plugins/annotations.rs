@@ -1,5 +1,6 @@
 //! Warns of Stoa's annotations in places where nothing reads them, and of a preemption cost that is ignored.
 
+use serde_json::Value;
 use stoa_manifests::dependency::RequiredEnd;
 use stoa_manifests::kinds::gpu::GpuSelector;
 use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
@@ -15,7 +16,6 @@ use stoa_manifests::workload::{
 };
 use stoa_objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use crate::admission::guards::EXEMPT_ANNOTATION;
 use crate::kinds::pod::task::PodAnnotations;

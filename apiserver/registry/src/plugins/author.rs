@@ -1,12 +1,12 @@
 //! The user on whose behalf the controllers write the members of a TaskGroup. The group records who
 //! last changed its spec, and each member is admitted as if that user had created it.
 
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::kinds::{Author, GROUP, TaskGroup};
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
-use serde::Deserialize;
-use serde_json::Value;
 
 use crate::field::field;
 use crate::plugins::AdmissionAttributes;

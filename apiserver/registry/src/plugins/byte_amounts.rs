@@ -1,11 +1,11 @@
 //! Warnings about amounts of bytes that are valid but probably mistakes, such as `memory: 512m`,
 //! which is half a byte. That about fractions is Kubernetes' (`pkg/api/pod/warnings.go`).
 
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::resources::{DISK, MEM, Milli, canonical};
 use stoa_manifests::storage::STORAGE;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use crate::plugins::AdmissionAttributes;
 

@@ -1,10 +1,10 @@
 //! Keeps Stoa's own kinds from getting around a policy, a webhook or a quota that was written for
 //! Kubernetes' kinds.
 
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, partial};
-use serde_json::Value;
 
 use crate::admission::guards::{self, Counterparts, EXEMPT_ANNOTATION, OwnWrite};
 use crate::admission::quota::QuotaFields;

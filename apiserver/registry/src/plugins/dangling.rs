@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use stoa_manifests::kinds::{Agent, GROUP, ReservationSpec, ResourcePoolSpec};
 use stoa_manifests::resources::{PIDS, canonical};
 use stoa_manifests::validate::attribute_topology_keys;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, partial};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use crate::admission::quota::{QuotaFields, QuotaMeasure};
 use crate::draft::DraftObject;

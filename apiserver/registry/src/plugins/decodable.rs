@@ -1,9 +1,9 @@
 //! Rejects an object of a Stoa kind that matches its schema but not its type, such as one with
 //! `2.0` for an integer. No later plugin could check it, and it would stop the watches of its kind.
 
+use serde::de::DeserializeOwned;
 use stoa_manifests::codec;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde::de::DeserializeOwned;
 
 use crate::plugins::AdmissionAttributes;
 

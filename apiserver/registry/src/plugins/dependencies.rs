@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
@@ -15,8 +17,6 @@ use stoa_manifests::lifecycle;
 use stoa_manifests::validate::job_dependency_errors;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde::Deserialize;
-use serde_json::Value;
 
 use crate::draft::DraftObject;
 use crate::field::field;

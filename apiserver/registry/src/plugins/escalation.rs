@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::user::RequestAttributes;
 use stoa_objects::{keys, partial};
-use serde_json::Value;
 
 use crate::authorize::is_superuser;
 use crate::kinds::rbac::BindingFields;

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Agent, Constraint, Framework, GROUP, ResourcePool, TaskSpec};
 use stoa_manifests::resources::{PORTS, ResourceList, ResourceShortfall, Resources, canonical};
 use stoa_objects::status::StatusCause;
 use stoa_objects::{keys, object};
-use serde::de::DeserializeOwned;
-use serde_json::json;
 
 use crate::staged_txn::StagedTxn;
 

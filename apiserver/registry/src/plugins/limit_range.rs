@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Task, TaskSpec};
 use stoa_manifests::resources::{Milli, canonical, kubernetes_name};
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use crate::admission::limits::{self, Amounts, LimitItem};
 use crate::field::field;

@@ -4,10 +4,10 @@
 //! records when a login was issued and for which account, so that a Revocation or the deletion of
 //! the account invalidates it.
 
+use serde_json::Value;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::RequestAttributes;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use crate::kinds::secret::SecretFields;
 use crate::kinds::secret::token::{self, UID_ANNOTATION};

@@ -4,13 +4,13 @@
 //! A record in the store names the namespace that got each uid last. It guards the commit, so two
 //! concurrent writes cannot both take a uid.
 
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::kinds::namespace_uid::{NamespaceIdentity, UID_ANNOTATION, parse_uid};
 use stoa_manifests::kinds::{GROUP, Task, TaskSpec};
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use super::host_permissions::{self, AGENT_USERS};
 use super::{AdmissionAttributes, pool_access, security};

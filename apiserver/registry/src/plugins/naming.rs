@@ -3,12 +3,12 @@
 
 use std::slice;
 
+use serde_json::json;
 use stoa_objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use stoa_objects::registry::definition::fields::{Crd, CrdNames, CrdSpec, CrdStatus};
 use stoa_objects::registry::{ResourceOrigin, ResourceRegistry};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata, object, partial};
-use serde_json::json;
 
 use crate::admission::limits;
 use crate::kinds::definition::{self, NAMES_ACCEPTED, condition};

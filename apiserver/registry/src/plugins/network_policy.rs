@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule};
+use serde_json::{Value, json};
 use stoa_manifests::kinds::tenant::{self, POLICY_NAME, TENANT_LABEL};
 use stoa_manifests::selector::matches_labels;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, object};
-use serde_json::{Value, json};
 
 use super::{AdmissionAttributes, pool_access};
 use crate::staged_txn::StagedTxn;

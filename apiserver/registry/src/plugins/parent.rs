@@ -1,10 +1,10 @@
 //! Admission of `spec.mesos.parent`. A task can change the files that the other tasks of its
 //! executor run, so joining an executor needs the permission that starting it needed.
 
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS};
 use crate::staged_txn::StagedTxn;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Container, Pod, Taint};
 use kube::ResourceExt;
+use sha2::{Digest, Sha256};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::agent::UNREACHABLE_TAINT;
 use stoa_manifests::kinds::submission::{SealedVariables, Submission};
@@ -16,7 +17,6 @@ use stoa_manifests::resources::ResourceList;
 use stoa_manifests::selector::toleration_seconds;
 use stoa_manifests::sizes;
 use stoa_manifests::workload::{COMPLETION_INDEX_KEY, JOB_UID_LABEL, pod_from_template};
-use sha2::{Digest, Sha256};
 
 use super::{pod, run_time};
 use crate::admission::limits;

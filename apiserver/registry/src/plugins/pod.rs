@@ -8,12 +8,12 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, ServiceAccount, Volume, VolumeMount};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use stoa_manifests::kinds::TaskSpec;
 use stoa_manifests::{codec, sizes};
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
-use serde::de::DeserializeOwned;
-use serde_json::json;
 
 use crate::admission::limits;
 use crate::kinds::pod::pair::{read_task, updated_task_spec};

@@ -4,10 +4,10 @@
 //! Groups, accepts and Mesos frameworks all create Tasks through admission. The Task of a Pod is
 //! stored together with its Pod, and does not pass here.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use super::coverage::{self, OwnChange};
 use super::{AdmissionAttributes, host_permissions, pool_access, security};

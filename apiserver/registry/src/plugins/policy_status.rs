@@ -1,7 +1,7 @@
 //! The status of a ValidatingAdmissionPolicy.
 
-use stoa_objects::status::StatusError;
 use serde_json::json;
+use stoa_objects::status::StatusError;
 
 use crate::admission::type_checking;
 use crate::plugins::AdmissionAttributes;

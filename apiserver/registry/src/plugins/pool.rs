@@ -6,14 +6,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::agent_group::is_borrowed;
 use stoa_manifests::kinds::{AgentSpec, GROUP, Quota, ResourcePoolSpec};
 use stoa_manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde::Deserialize;
-use serde_json::json;
 
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;

@@ -6,6 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 use stoa_manifests::kinds::{
@@ -15,9 +18,6 @@ use stoa_manifests::names;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::user::RequestAttributes;
 use stoa_objects::{keys, metadata};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use crate::authorize::is_superuser;
 use crate::draft::DraftObject;

@@ -1,9 +1,9 @@
 //! Charges writes to the ResourceQuotas of their namespace.
 
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::json;
 
 use crate::admission::quota::displacement::{NewWork, NewWorkClass};
 use crate::admission::quota::work_record::RUN_MANAGER;

@@ -3,6 +3,7 @@
 //! surprise.
 
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::pool::DEFAULT_POOL;
@@ -11,7 +12,6 @@ use stoa_manifests::kinds::{
 };
 use stoa_objects::keys;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::Value;
 
 use crate::field::field;
 use crate::kinds::pod::task::{PodAnnotations, other_scheduler};

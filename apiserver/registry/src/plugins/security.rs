@@ -9,12 +9,12 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, SeccompProfile};
+use serde_json::Value;
 use stoa_manifests::kinds::{Task, TaskGroupSpec, TaskSpec};
 use stoa_manifests::{codec, lifecycle, ports};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, HOST_ACCESS, PRIVILEGED};
 use super::{namespace_uid, network_policy, parent, submitter};

@@ -2,12 +2,12 @@
 //! so that its agent and the controllers see when it must be replaced. A change that no agent could
 //! run is rejected.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::feasibility::{self, UpdatedRequest};
 use crate::field::field;

@@ -1,12 +1,12 @@
 //! Records who has submitted each task in a namespace of colleagues. Its commands run as that user's
 //! account, so only the server writes the name.
 
+use serde_json::Value;
 use stoa_manifests::kinds::TaskSpec;
 use stoa_manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
 use stoa_manifests::lifecycle;
 use stoa_objects::keys;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::Value;
 
 use super::{AdmissionAttributes, namespace_uid};
 use crate::field::{Field, field};

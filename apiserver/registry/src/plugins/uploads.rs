@@ -1,13 +1,13 @@
 //! Admits work that names Uploads. Whoever decides what a task runs can make it print its files, so only
 //! their sender and administrators may, as with variables.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::TaskSpec;
 use stoa_manifests::kinds::submission::Submission;
 use stoa_manifests::kinds::upload::{Upload, UploadContent, UploadStatus};
 use stoa_manifests::workload::{ARRAY_MANAGER, IndexSet};
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::{AdmissionAttributes, submitter, variables};
 use crate::authorize::is_superuser;

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::Author;
 use stoa_manifests::storage::STATEFUL_SET_ANNOTATION;
@@ -19,8 +21,6 @@ use stoa_objects::body::BodyMediaType;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_objects::{keys, metadata};
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use self::harmless_change::WorkloadChange;
 use crate::kinds::pod::template;

@@ -51,10 +51,10 @@ impl Derive for RbacIndex {
 
 #[cfg(test)]
 mod tests {
-    use stoa_objects::derived::Derived;
-    use stoa_objects::user::User;
     use proptest::prelude::*;
     use serde_json::{Value, json};
+    use stoa_objects::derived::Derived;
+    use stoa_objects::user::User;
     use stoa_store::{MemoryStore, Txn, TxnOp};
 
     use super::*;

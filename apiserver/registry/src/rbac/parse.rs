@@ -1,11 +1,11 @@
 //! Parses stored roles and bindings.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::{Map, Value};
+use std::sync::Arc;
 use stoa_manifests::codec;
 use stoa_objects::keys::ObjectKeyParts;
 use stoa_objects::metadata;
-use serde_json::{Map, Value};
-use std::sync::Arc;
 
 use super::rule::PolicyRule;
 use super::service_account;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use stoa_manifests::codec;
-use stoa_objects::user::RequestAttributes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_objects::user::RequestAttributes;
 
 /// An RBAC PolicyRule: verbs on resources or on non-resource paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -4,8 +4,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use stoa_manifests::codec;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::codec;
 
 use super::roots::RootKeys;
 use super::seal::DataKey;

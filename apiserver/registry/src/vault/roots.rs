@@ -3,9 +3,9 @@
 
 use std::fmt;
 
+use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::{digest, hmac};
 
 use super::seal::{DataKey, SECRET_BYTES};
 

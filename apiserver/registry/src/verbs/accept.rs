@@ -23,15 +23,17 @@ mod waiting;
 use std::sync::Arc;
 
 use bind::{AcceptedOffers, StoredOffer};
+use serde_json::{Value, json};
 use stoa_manifests::accept::{AcceptRefusal, RefusalCause};
 use stoa_manifests::codec;
-use stoa_manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferPhase, OfferSpec, OfferStatus, Task};
+use stoa_manifests::kinds::{
+    Acceptance, AcceptedTask, GROUP, OfferPhase, OfferSpec, OfferStatus, Task,
+};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_objects::body::ParsedBody;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata, object};
-use serde_json::{Value, json};
 
 use self::mesos_origin::MesosOrigin;
 use self::waiting::MesosLaunches;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_objects::body::{BodyMediaType, ParsedBody};
 use stoa_objects::managed::apply::Applier;
 use stoa_objects::managed::managers::{ManagedFields, ManagerWrite};
@@ -12,7 +13,6 @@ use stoa_objects::metadata;
 use stoa_objects::params::Params;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::Value;
 
 use super::versions::ManagerVersions;
 use super::{PlannedResult, create, fields, update, validation, versions};

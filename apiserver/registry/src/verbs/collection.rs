@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_objects::body::ParsedBody;
 use stoa_objects::keys;
 use stoa_objects::params::FieldValidation;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::selector::Selector;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::{PlannedResult, ResultBody, delete, versions};

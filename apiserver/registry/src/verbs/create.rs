@@ -1,10 +1,10 @@
 //! POST: creates an object.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::registry::ResourceOrigin;
 use stoa_objects::status::{GroupResource, StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{PlannedResult, fields, pilot, pod_copy, size, validation, versions};
 use crate::draft::DraftObject;

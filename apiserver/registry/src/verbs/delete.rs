@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
 use stoa_objects::status::{self, GroupResource, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, paired, upload_deletion, versions};
 use crate::kinds::{self, ObjectDeletion};

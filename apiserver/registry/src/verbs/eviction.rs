@@ -7,13 +7,13 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::selector::matches_labels;
 use stoa_objects::params::Params;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, admit, delete, versions};
 use crate::draft;

@@ -2,6 +2,7 @@
 //! has done it already.
 
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::managed::apply::{Applier, same_except_managed_fields};
 use stoa_objects::managed::managers::{ManagedFields, ManagerWrite, is_reset};
@@ -9,7 +10,6 @@ use stoa_objects::managed::versions::{VersionConverter, VersionedChanges};
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::versions::ManagerVersions;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};

@@ -1,11 +1,11 @@
 //! Writes a Task from its entry in a TaskGroup. Only the controllers do this, in a transaction.
 
+use serde_json::Value;
 use stoa_manifests::kinds::{GROUP, GroupMember, TaskGroup, group};
 use stoa_manifests::validate::validate;
 use stoa_objects::body::ParsedBody;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{PlannedResult, update, validation, versions};
 use crate::field::field;
@@ -66,8 +66,8 @@ fn stored_entry(request: &AdmissionAttributes<'_>) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use stoa_objects::user::User;
     use serde_json::json;
+    use stoa_objects::user::User;
 
     use super::*;
     use crate::verbs::admit::fixture::{AdmissionFixture, object};

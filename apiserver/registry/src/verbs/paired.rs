@@ -34,14 +34,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::RequestAttributes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::{PlannedResult, ResultBody, delete};

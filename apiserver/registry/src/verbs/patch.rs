@@ -2,13 +2,13 @@
 //! the three-way merge of `stoa apply`.
 
 use json_patch::PatchOperation;
+use serde_json::{Map, Value};
 use stoa_manifests::codec;
 use stoa_manifests::value_budget::{self, FREE_VALUES, VALUES_MAX, ValueBudget};
 use stoa_objects::body::{BodyMediaType, ParsedBody};
 use stoa_objects::object::{DEPTH_MAX, depth};
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::strategic::{self, three_way};
-use serde_json::{Map, Value};
 
 use super::{PlannedResult, create, task_status, update, validation, versions};
 use crate::staged_txn::StagedTxn;

@@ -4,13 +4,13 @@
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Affinity;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::derived::exclude_from_backup;
 use stoa_manifests::kinds::{Task, TaskSpec};
 use stoa_manifests::workload::is_array;
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use super::paired::pod_framework;
 use crate::plugins::{pilot, workload};

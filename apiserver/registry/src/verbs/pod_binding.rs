@@ -1,9 +1,9 @@
 //! The subresource `binding` of a Pod, with which another scheduler chooses its node.
 
 use k8s_openapi::api::core::v1::{Binding, Pod};
+use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_objects::status::{GroupResource, StatusError};
-use serde_json::{Value, json};
 
 use super::{PlannedResult, admit, eviction, validation, versions};
 use crate::draft::{self, DraftObject};

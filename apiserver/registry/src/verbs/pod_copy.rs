@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::{Task, TaskStatus};
 use stoa_manifests::workload::COMPLETION_INDEX_KEY;
 use stoa_manifests::{codec, names};
 use stoa_objects::metadata;
 use stoa_objects::object::{self, FieldNames, ObjectText};
 use stoa_objects::status::StatusError;
-use serde_json::{Map, Value, json};
 
 use super::paired::derived::mark_task;
 use super::paired::pod::next_queue_time;

@@ -1,11 +1,11 @@
 //! Processes an object that a mutating webhook has changed like any other: decodes it, drops
 //! unknown fields, adds defaults, and restores fields that only the server writes.
 
+use serde_json::Value;
 use stoa_objects::body::ParsedBody;
 use stoa_objects::metadata;
 use stoa_objects::params::FieldValidation;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::create;
 use super::validation::decode;

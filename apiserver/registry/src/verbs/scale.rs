@@ -1,10 +1,10 @@
 //! `/scale`: the autoscaling/v1 Scale subresource, which exposes an object's number of replicas.
 
+use serde_json::{Value, json};
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::metadata;
 use stoa_objects::registry::{ResourceDescriptor, ResourceOrigin, ScalePaths};
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, admit, apply as apply_verb, patch, update, versions};
 use crate::kinds;

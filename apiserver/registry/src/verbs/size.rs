@@ -1,8 +1,8 @@
 //! Holds stored objects to the budget of values, so that none grows beyond it by patches or defaults.
 
+use serde_json::Value;
 use stoa_manifests::value_budget::{TooManyValues, VALUES_MAX, count};
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use crate::write::WriteContext;
 

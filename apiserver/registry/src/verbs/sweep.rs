@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::registry::crd_versions::CrdVersions;
 use stoa_objects::registry::definition::descriptors;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata, object};
-use serde_json::Value;
 
 use super::{PlannedResult, delete};
 use crate::kinds::definition::{self, CLEANUP_FINALIZER, DefinitionDeletionStep};

@@ -4,12 +4,12 @@
 //!
 //! It rejects nothing. If a step fails, the general path plans the write and reports the error.
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::{GROUP, Task, TaskSpec};
 use stoa_objects::body::{BodyMediaType, ParsedBody};
 use stoa_objects::metadata;
 use stoa_objects::object::{FieldNames, ObjectText};
 use stoa_objects::params::FieldValidation;
-use serde_json::{Map, Value, json};
 
 use super::paired::pod::UNREAD_TASK_FIELDS;
 use super::{PlannedResult, fields, patch, validation};

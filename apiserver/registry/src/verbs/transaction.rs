@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
@@ -15,7 +16,6 @@ use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{RequestAttributes, User};
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, run as run_write};
 use crate::admission::snapshot::AdmissionSnapshot;
@@ -137,7 +137,8 @@ fn with_default_name(mut target: TransactionTarget, body: &Value) -> Transaction
 }
 
 fn check_envelope(transaction: &Transaction) -> Result<(), StatusError> {
-    if transaction.api_version != stoa_manifests::kinds::API_VERSION || transaction.kind != "Transaction"
+    if transaction.api_version != stoa_manifests::kinds::API_VERSION
+        || transaction.kind != "Transaction"
     {
         return Err(StatusError::bad_request(
             "the body must be a Transaction of stoa.dev/v1",

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::metadata;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, create, delete, fields, size, validation, versions};
 use crate::draft::DraftObject;

@@ -4,6 +4,7 @@
 
 mod durations;
 
+use serde_json::{Map, Value};
 use stoa_manifests::value_budget::PROBLEMS_MAX;
 use stoa_manifests::{schema, validate};
 use stoa_objects::body::{self, ParsedBody};
@@ -11,7 +12,6 @@ use stoa_objects::params::FieldValidation;
 use stoa_objects::registry::{ResourceDescriptor, ResourceOrigin};
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{byte_fields, metadata};
-use serde_json::{Map, Value};
 
 use crate::draft::DraftObject;
 use crate::kinds;

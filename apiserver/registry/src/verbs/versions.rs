@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::managed::managers::ManagedFields;
 use stoa_objects::managed::versions::{VersionConverter, VersionSchema};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use crate::admission::versioned::convert_by_webhook;
 use crate::admission::webhook_calls::WebhookCalls;

@@ -1,5 +1,6 @@
 //! Turns a stored object into a manifest, by removing what the cluster has added.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::csi::PROVISIONER_ANNOTATIONS;
@@ -12,7 +13,6 @@ use stoa_manifests::storage::{
 };
 use stoa_manifests::stored_bytes;
 use stoa_objects::metadata;
-use serde_json::Value;
 
 use super::{ExportedResource, elements};
 

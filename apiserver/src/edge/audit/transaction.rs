@@ -3,13 +3,13 @@
 //! they may contain objects of any kind.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_manifests::bundle::{Transaction, TransactionResult};
 use stoa_manifests::codec;
 use stoa_objects::metadata;
 use stoa_objects::registry::ResourceRegistry;
 use stoa_objects::user::RequestAttributes;
 use stoa_registry::verbs::transaction::{self, OPERATIONS_MAX, TransactionPart};
-use serde_json::Value;
 
 use super::AuditRecord;
 use crate::audit::policy::{AuditDecision, AuditStage, AuditedRequest};

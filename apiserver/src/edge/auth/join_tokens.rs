@@ -6,12 +6,12 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, header};
 use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::json;
 use stoa_manifests::kinds::{Agent, GROUP};
 use stoa_manifests::token::{JoinRole, JoinToken};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata, object};
-use serde::Deserialize;
-use serde_json::json;
 use stoa_store::{Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use crate::edge::context::ApiContext;

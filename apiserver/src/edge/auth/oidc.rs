@@ -9,11 +9,11 @@ use std::time::Duration;
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, TokenData, Validation};
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
-use serde::Deserialize;
-use serde_json::Value;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, timeout};
 

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, Revocation};
 use stoa_manifests::token::JoinRole;
@@ -16,7 +17,6 @@ use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
-use serde_json::json;
 use stoa_store::backup::LostPeriod;
 
 use crate::ambient;

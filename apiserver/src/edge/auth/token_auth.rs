@@ -4,13 +4,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_client::clock::format_time;
 use stoa_objects::derived::Derived;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_objects::{metadata, object, partial, partial_structs};
 use stoa_registry::vault::Vault;
-use serde_json::{Value, json};
 use stoa_store::StoreView;
 use tokio::time::Instant;
 

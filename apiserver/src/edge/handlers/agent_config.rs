@@ -9,6 +9,7 @@ mod pilot;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
+use aws_lc_rs::digest::{Context as Hasher, SHA256};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -17,6 +18,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use k8s_openapi::api::batch::v1::Job;
 use kube::core::PartialObjectMeta;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_manifests::kinds::agent_group::is_borrowed;
 use stoa_manifests::kinds::submission::SealedVariables;
 use stoa_manifests::kinds::{Agent, GROUP, PilotSpec, TaskSpec};
@@ -32,9 +35,6 @@ use stoa_objects::{keys, metadata, object};
 use stoa_registry::authorize::{agent_name, is_superuser};
 use stoa_registry::task_fields::decode_spec;
 use stoa_registry::vault::Vault;
-use ring::digest::{Context as Hasher, SHA256};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use stoa_store::StoreView;
 
 use super::stoa_routes;
@@ -189,8 +189,8 @@ impl ConfigResponseBuilder<'_> {
             .view
             .get(&keys::object("batch", "jobs", Some(namespace), &pilot.job));
         let job = item.and_then(|item| object::decode_as::<Job>(&item.value));
-        let job =
-            job.filter(|job| stoa_registry::plugins::pilot::has_admitted_submission(job, annotations));
+        let job = job
+            .filter(|job| stoa_registry::plugins::pilot::has_admitted_submission(job, annotations));
         let Some(submission) = job.and_then(|job| pilot::complete_submission(pilot, &job)) else {
             return;
         };

@@ -5,10 +5,10 @@ pub(crate) mod agents;
 use axum::extract::Request;
 use axum::response::Response;
 use jiff::Timestamp;
-use stoa_objects::metadata;
-use stoa_objects::status::{GroupResource, StatusError};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use stoa_objects::metadata;
+use stoa_objects::status::{GroupResource, StatusError};
 
 use super::resources::RequestInfo;
 use super::stoa_routes;

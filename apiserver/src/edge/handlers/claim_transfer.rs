@@ -6,6 +6,8 @@ use axum::extract::Request;
 use axum::response::Response;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Agent, AgentPhase, GROUP, VolumeObject};
 use stoa_manifests::storage::{self, LOCAL_DRIVER, VOLUME_NAMESPACE};
@@ -13,8 +15,6 @@ use stoa_objects::status::{GroupResource, StatusError};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::paired::claim_import;
 use stoa_registry::write::WriteContext;
-use serde::de::DeserializeOwned;
-use serde_json::json;
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, exec};

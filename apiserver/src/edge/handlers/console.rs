@@ -9,12 +9,12 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, header};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::user::RequestAttributes;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::resources::header_text;
 use crate::ambient;

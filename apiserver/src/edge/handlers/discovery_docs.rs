@@ -4,10 +4,10 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
+use serde_json::json;
 use stoa_objects::discovery;
 use stoa_objects::discovery::extensions::ExtensionVersion;
 use stoa_objects::status::StatusError;
-use serde_json::json;
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::negotiate::{self, Representation, ResponseKind};

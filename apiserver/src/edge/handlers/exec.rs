@@ -12,6 +12,7 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_objects::params::Params;
@@ -19,7 +20,6 @@ use stoa_objects::status::{GroupResource, StatusCause, StatusError};
 use stoa_objects::task_subresources::SESSION_SUBRESOURCES;
 use stoa_objects::user::RequestAttributes;
 use stoa_registry::plugins::host_permissions::AGENT_USERS;
-use serde_json::{Value, json};
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 
 use super::console::attributes;

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
-use stoa_client::FailureStatus;
 use futures::future::LocalBoxFuture;
 use http::Uri;
+use serde_json::{Value, json};
+use stoa_client::FailureStatus;
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::resources::RequestInfo;
@@ -309,7 +309,10 @@ fn parse_queue(params: &Params) -> Result<ExplanationRequest, StatusError> {
 
 fn parse_namespace(params: &Params) -> Result<Option<String>, StatusError> {
     let namespace = non_empty(params, "namespace");
-    match namespace.as_deref().and_then(stoa_manifests::names::dns_label) {
+    match namespace
+        .as_deref()
+        .and_then(stoa_manifests::names::dns_label)
+    {
         Some(problem) => Err(StatusError::bad_request(format!("namespace: {problem}"))),
         None => Ok(namespace),
     }

@@ -1,12 +1,12 @@
 //! `gpus`: the cards of all agents. Every user may list them, so it does not say who has one.
 
 use axum::response::Response;
+use serde_json::json;
 use stoa_manifests::kinds::gpu::{GpuCard, ListedGpu};
 use stoa_manifests::kinds::{API_VERSION, Agent, AgentPhase, GROUP};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::read::ReadRevision;
-use serde_json::json;
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
+use serde_json::json;
 use stoa_objects::keys;
 use stoa_objects::user::User;
-use serde_json::json;
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;

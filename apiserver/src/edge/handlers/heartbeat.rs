@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use serde::Deserialize;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::GROUP;
@@ -13,7 +14,6 @@ use stoa_manifests::kinds::agent::{AUTHENTICATION_FAILED, CLOCK_SKEWED, DUPLICAT
 use stoa_manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
 use stoa_objects::object;
 use stoa_objects::status::{GroupResource, StatusError};
-use serde::Deserialize;
 
 use super::{join, node_lease, stoa_routes};
 use crate::ambient;

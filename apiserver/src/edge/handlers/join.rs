@@ -6,6 +6,7 @@ mod restored;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::names;
@@ -19,7 +20,6 @@ use stoa_registry::data_version::stored_version;
 use stoa_registry::read::ReadRevision;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
-use serde_json::Value;
 use stoa_store::{KvItem, NewMember, StoreView, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::stoa_routes;

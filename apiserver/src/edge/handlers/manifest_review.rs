@@ -4,13 +4,13 @@
 use axum::extract::Request;
 use axum::response::Response;
 use kube::core::TypeMeta;
+use serde_json::{Value, json};
 use stoa_manifests::decode::{self, ManifestDocument};
 use stoa_manifests::value_budget::{VALUES_MAX, ValueBudget};
 use stoa_objects::partial;
 use stoa_objects::registry::ResourceRegistry;
 use stoa_objects::status::StatusError;
 use stoa_registry::apply_order::{self, ApplyObject, ApplyResource};
-use serde_json::{Value, json};
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;

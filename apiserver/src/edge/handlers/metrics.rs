@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use axum::response::Response;
-use stoa_client::clock::Validity;
 use http::{HeaderMap, header};
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -18,6 +17,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use stoa_client::clock::Validity;
 
 use super::process_stats::{self, ProcessStats};
 use super::resources::header_text;

@@ -2,12 +2,12 @@
 
 use axum::response::Response;
 use http::{HeaderMap, Uri, header};
+use serde::Deserialize;
+use serde_json::json;
 use stoa_manifests::wire::{KUBELET_PAGES, PODS_PAGE};
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::user::RequestAttributes;
 use stoa_objects::{keys, object};
-use serde::Deserialize;
-use serde_json::json;
 
 use super::agent_proxy;
 use super::resources::RequestInfo;

@@ -1,10 +1,10 @@
 //! Checks the container that a request for a Pod's `log` or `exec` names, with Kubernetes' errors.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::Task;
 use stoa_objects::params::Params;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 /// Returns what the agent's query lacks to name the container.
 ///

@@ -12,15 +12,15 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use stoa_client::edge::dialler::{self, DialledStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use hyper::body::Incoming;
+use serde_json::json;
+use stoa_client::edge::dialler::{self, DialledStream};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::Task;
 use stoa_objects::keys;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_registry::read::ReadRevision;
-use serde_json::json;
 
 use super::agent_proxy;
 use super::resources::RequestInfo;

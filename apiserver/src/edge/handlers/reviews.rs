@@ -13,6 +13,7 @@ use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header;
+use serde_json::Value;
 use stoa_objects::body::{self, RawBody};
 use stoa_objects::metadata;
 use stoa_objects::object::ResponseObject;
@@ -21,7 +22,6 @@ use stoa_objects::registry::builtin::review::{AUTHENTICATION_GROUP, AUTHORIZATIO
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_registry::verbs::validation;
-use serde_json::Value;
 
 use super::resources::{RequestInfo, header_text};
 use crate::call::EngineReply;

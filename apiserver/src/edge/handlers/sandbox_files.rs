@@ -8,9 +8,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use hyper::body::Incoming;
+use serde_json::{Value, json};
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusError};
-use serde_json::{Value, json};
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, exec};

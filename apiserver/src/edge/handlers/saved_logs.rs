@@ -2,8 +2,9 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use stoa_client::pipe::FRAMED_MEDIA_TYPE;
 use http::header::{CONTENT_TYPE, HeaderValue};
+use serde_json::Value;
+use stoa_client::pipe::FRAMED_MEDIA_TYPE;
 use stoa_manifests::kinds::run_table::RunSource;
 use stoa_manifests::wire::{ContainerLogTail, LogTail};
 use stoa_objects::metadata;
@@ -12,7 +13,6 @@ use stoa_objects::status::StatusError;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::task_fields::is_pod_task;
 use stoa_registry::write::WriteContext;
-use serde_json::Value;
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, stoa_routes};

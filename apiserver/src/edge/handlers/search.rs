@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
+use serde::Serialize;
 use stoa_manifests::kinds::API_VERSION;
 use stoa_objects::keys;
 use stoa_objects::params::Params;
@@ -13,7 +14,6 @@ use stoa_objects::status::StatusError;
 use stoa_objects::user::{RequestAttributes, User};
 use stoa_registry::authorize::Authorizer;
 use stoa_registry::read::ReadRevision;
-use serde::Serialize;
 use stoa_store::StoreView;
 use tokio::task::spawn_blocking;
 

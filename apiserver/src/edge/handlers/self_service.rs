@@ -3,6 +3,7 @@
 
 use axum::extract::Request;
 use axum::response::Response;
+use serde_json::json;
 use stoa_manifests::kinds::{API_VERSION, GROUP};
 use stoa_objects::keys;
 use stoa_objects::status::{self, GroupResource, StatusError};
@@ -10,7 +11,6 @@ use stoa_objects::user::{RequestAttributes, User};
 use stoa_registry::authorize::Authorizer;
 use stoa_registry::rbac::PolicyRule;
 use stoa_registry::read::ReadRevision;
-use serde_json::json;
 use stoa_store::StoreView;
 
 use super::console::attributes;

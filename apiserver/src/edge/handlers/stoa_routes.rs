@@ -7,6 +7,8 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::response::Response;
 use http::header;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::value_budget::BATCH_VALUES_MAX;
@@ -14,8 +16,6 @@ use stoa_objects::body::{BodyMediaType, RawBody};
 use stoa_objects::managed::field_manager;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{GroupResource, StatusError};
-use serde::de::DeserializeOwned;
-use serde_json::json;
 
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};

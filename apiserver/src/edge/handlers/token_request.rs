@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderValue, header};
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::TokenRequest;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::Task;
 use stoa_objects::body::{self, RawBody};
 use stoa_objects::status::{GroupResource, StatusError};
@@ -17,7 +18,6 @@ use stoa_registry::ids::IdSequence;
 use stoa_registry::kinds::pod::pair::task_key;
 use stoa_registry::plugins::agent::projects_token;
 use stoa_registry::vault::Vault;
-use serde_json::{Value, json};
 use stoa_store::StoreView;
 
 use super::resources::{RequestInfo, header_text};

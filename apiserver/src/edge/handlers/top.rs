@@ -2,12 +2,12 @@
 
 use axum::response::Response;
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_manifests::wire::{AgentUsage, ResourceUsageSample, TaskUsage};
 use stoa_objects::registry::builtin::pod::{METRICS_GROUP, METRICS_VERSION};
 use stoa_objects::selector::Selector;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::{keys, metadata, object};
-use serde_json::{Value, json};
 
 use super::exec::usage;
 use super::resources::RequestInfo;

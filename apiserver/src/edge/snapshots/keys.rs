@@ -4,9 +4,9 @@
 use std::io;
 use std::time::Duration;
 
+use aws_lc_rs::rand::SystemRandom;
 use bytes::Bytes;
 use stoa_manifests::codec;
-use ring::rand::SystemRandom;
 use stoa_store::{KvItem, Txn, TxnOp, TxnOutcome};
 
 use crate::backup::SnapshotError;
@@ -84,7 +84,7 @@ fn preferred(context: &ApiContext, stored: Option<BackupKey>) -> Option<BackupKe
 }
 
 fn generate() -> io::Result<BackupKey> {
-    let random = ring::rand::generate(&SystemRandom::new());
+    let random = aws_lc_rs::rand::generate(&SystemRandom::new());
     let random = random.map_err(|_unspecified| io::Error::other("no randomness for a key"))?;
     Ok(BackupKey {
         generation: 1,

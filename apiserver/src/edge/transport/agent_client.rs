@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use stoa_client::edge::dialler::{self, DialledStream};
 use futures::FutureExt;
 use futures::future::select_ok;
 use http::{HeaderMap, Method, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use stoa_registry::authorize;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
+use stoa_client::edge::dialler::{self, DialledStream};
+use stoa_registry::authorize;
 use stoa_store::ReplicatedStore;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use stoa_client::JoinError;
 use http::Uri;
+use stoa_client::JoinError;
 use stoa_manifests::wire::{JoinRequest, JoinResponse};
 use tokio::time::{Instant, sleep};
 

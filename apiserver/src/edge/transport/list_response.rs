@@ -9,13 +9,13 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::{HeaderValue, header};
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::order;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
 use stoa_registry::read::ListPage;
-use serde_json::{Value, json};
 use stoa_store::KvItem;
 
 use super::negotiate::{NegotiatedEncoding, Representation};

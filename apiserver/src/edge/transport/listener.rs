@@ -8,18 +8,18 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use stoa_http2::request::HEADER_LIST_BYTES_MAX;
 use axum::body::Body;
-use stoa_client::clock::{explain_validity_error, is_expired_alert};
 use futures::FutureExt;
 use http::header::UPGRADE;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use stoa_log_throttle::LogThrottle;
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
+use stoa_client::clock::{explain_validity_error, is_expired_alert};
+use stoa_http2::request::HEADER_LIST_BYTES_MAX;
+use stoa_log_throttle::LogThrottle;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;

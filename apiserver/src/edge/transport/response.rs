@@ -4,12 +4,12 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_objects::order;
 use stoa_objects::params::Params;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::Value;
 
 use super::negotiate::{NegotiatedEncoding, Representation};
 use crate::call::EngineReply;

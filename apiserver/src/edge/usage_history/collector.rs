@@ -11,8 +11,8 @@ use stoa_manifests::kinds::GROUP;
 use stoa_manifests::wire::ResourceUsageSample;
 use stoa_objects::keys;
 use stoa_store::HistoryRecord;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
 use stoa_usage_history::{INTERVAL_S, UsageInterval, UsageReading};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
 
 use super::UsageHistoryHandle;
 use super::metered::ClusterMeter;

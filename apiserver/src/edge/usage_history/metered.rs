@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList, Resources};
 use stoa_objects::{keys, object};
-use serde::Deserialize;
 use stoa_store::{KvItem, StoreView};
 use stoa_usage_history::{
     ChargedRun, UsageKind, UsageMeter, UsageQuantities, UsageReading, UsageSubject,

@@ -5,10 +5,10 @@ use std::future::ready;
 use std::sync::Mutex;
 
 use futures::FutureExt;
+use serde_json::{Value, json};
 use stoa_manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
 use stoa_objects::params::Params;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use super::offers::offer;
 use super::pods::write_task;

@@ -1,9 +1,9 @@
 //! Server-side apply, end to end: creating, co-owning, conflicts, force and removal.
 
+use serde_json::{Value, json};
 use stoa_objects::body::{BodyMediaType, RawBody};
 use stoa_objects::params::Params;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, task};
 use crate::call::{RequestVerb, ResourceCall};

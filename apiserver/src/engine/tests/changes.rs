@@ -1,8 +1,8 @@
 //! How the server handles spec updates, for each row of `lifecycle::CHANGES`.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{self, CHANGES, Effect};
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
 

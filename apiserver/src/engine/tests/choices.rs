@@ -1,7 +1,7 @@
 //! The subresource `choice` of a Task: what it stores, and what it refuses.
 
-use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
+use stoa_objects::status::StatusError;
 
 use super::pods::pod;
 use super::rig::{EngineFixture, json_body, named, task};

@@ -1,9 +1,9 @@
 //! Claims and PersistentVolumes change in the transactions that bind tasks and delete claims.
 
+use serde_json::{Value, json};
 use stoa_manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{CONTROLLERS, User};
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, named, task};
 use super::storage::{claim_spec, sample};
@@ -151,7 +151,8 @@ async fn a_persistent_volume_owns_only_data_that_goes_with_it() {
     let name = provision(&fixture).await;
     let owner = || {
         let key = stoa_objects::keys::object("stoa.dev", "volumes", Some("kube-system"), &name);
-        let volume = stoa_objects::object::decode(&fixture.engine.store().view().get(&key).unwrap());
+        let volume =
+            stoa_objects::object::decode(&fixture.engine.store().view().get(&key).unwrap());
         volume["metadata"]["ownerReferences"][0]["kind"].clone()
     };
     for (policy, expected) in [("Retain", "Namespace"), ("Delete", "PersistentVolume")] {
@@ -197,7 +198,8 @@ async fn only_a_new_volume_awaits_an_import() {
     let key = stoa_objects::keys::object("stoa.dev", "volumes", Some("kube-system"), &name);
     for (value, expected) in [(Some("true"), true), (None, false), (Some("true"), false)] {
         let claim = annotate(value).await.unwrap();
-        let volume = stoa_objects::object::decode(&fixture.engine.store().view().get(&key).unwrap());
+        let volume =
+            stoa_objects::object::decode(&fixture.engine.store().view().get(&key).unwrap());
         assert_eq!([&claim, &volume].map(awaits_import), [expected; 2]);
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
-use stoa_objects::{keys, object};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
+use stoa_objects::{keys, object};
 use stoa_store::{Txn, TxnOp};
 
 use super::pods::write_task;

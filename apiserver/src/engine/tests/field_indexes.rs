@@ -2,11 +2,11 @@
 //! return the same as a full scan.
 
 use bytes::Bytes;
+use serde_json::json;
 use stoa_objects::params::Params;
 use stoa_objects::selector::Selector;
 use stoa_objects::{keys, object};
 use stoa_registry::read;
-use serde_json::json;
 use stoa_store::{StoreView, Txn, TxnOp};
 
 use super::rig::EngineFixture;

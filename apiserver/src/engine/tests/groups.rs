@@ -1,7 +1,7 @@
 //! How the server validates an update to a group, and how its members are updated.
 
-use stoa_objects::user::User;
 use serde_json::{Value, json};
+use stoa_objects::user::User;
 
 use super::rig::EngineFixture;
 

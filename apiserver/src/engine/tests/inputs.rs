@@ -1,9 +1,9 @@
 //! Values as users write them: base64 with line breaks, megabytes without a unit. No error about a
 //! Secret contains its data.
 
+use serde_json::{Value, json};
 use stoa_objects::body::{BodyMediaType, RawBody};
 use stoa_objects::params::Params;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
 use crate::call::RequestVerb;

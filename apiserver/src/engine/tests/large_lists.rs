@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use serde_json::{Value, json};
 use stoa_objects::object;
 use stoa_objects::params::Params;
 use stoa_registry::read::ListRest;
-use serde_json::{Value, json};
 use stoa_store::KvItem;
 
 use super::rig::{EngineFixture, config_map, json_body};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use stoa_manifests::data_version::DataVersion;
 use stoa_objects::keys;
 use stoa_registry::data_version::VersionRecord;
 use stoa_registry::migrations::steps_up_to;
-use serde_json::{Value, json};
 
 use super::rig::EngineFixture;
 use super::services::{node_port, service};

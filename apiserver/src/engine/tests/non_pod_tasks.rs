@@ -1,10 +1,10 @@
 //! The requests of `kubectl drain` and `describe node` show that a node has tasks besides Pods.
 
+use serde_json::json;
 use stoa_objects::body::{BodyMediaType, RawBody};
 use stoa_objects::params::Params;
 use stoa_objects::user::User;
 use stoa_registry::authorize::policy;
-use serde_json::json;
 
 use super::pods::{pod, write_task};
 use super::rig::{EngineFixture, named, task, value};

@@ -3,8 +3,8 @@
 use std::future::ready;
 
 use futures::FutureExt;
-use stoa_manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
 use serde_json::{Value, json};
+use stoa_manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
 
 use super::rig::{EngineFixture, task};
 

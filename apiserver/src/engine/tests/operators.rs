@@ -1,7 +1,7 @@
 //! What controllers and webhooks that were written for Kubernetes rely on.
 
-use stoa_objects::user::User;
 use serde_json::{Value, json};
+use stoa_objects::user::User;
 
 use super::pods::{evict, pod};
 use super::rig::{EngineFixture, config_map, named};

@@ -1,8 +1,8 @@
 //! Field ownership after writes other than apply, and across versions and subresources.
 
+use serde_json::{Value, json};
 use stoa_objects::params::Params;
 use stoa_objects::user::{AGENTS, User};
-use serde_json::{Value, json};
 
 use super::apply::{data, owners};
 use super::rig::{EngineFixture, config_map, task};

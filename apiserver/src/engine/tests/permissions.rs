@@ -1,10 +1,10 @@
 //! RBAC escalation prevention: a user cannot grant permissions that they do not hold, with any
 //! verb.
 
+use serde_json::{Value, json};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{MASTERS, User};
 use stoa_registry::authorize::policy;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
 use crate::engine::ApiEngine;

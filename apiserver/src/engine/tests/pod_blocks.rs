@@ -1,7 +1,7 @@
 //! Claims of address blocks, and changes of the range that they lie in.
 
-use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
+use stoa_objects::status::StatusError;
 
 use super::rig::EngineFixture;
 

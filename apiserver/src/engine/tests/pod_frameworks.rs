@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_registry::authorize::policy;
-use serde_json::{Value, json};
 
 use super::offers::offer;
 use super::pods::pod;

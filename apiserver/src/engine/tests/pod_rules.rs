@@ -1,7 +1,7 @@
 //! What Kubernetes accepts and refuses in new Pods, in updates and in resizes.
 
-use stoa_objects::status::StatusError;
 use serde_json::{Value, json};
+use stoa_objects::status::StatusError;
 
 use super::pods::pod;
 use super::rig::{EngineFixture, named};

@@ -1,9 +1,9 @@
 //! Pods and Nodes: each changes in one transaction with its Task or Agent.
 
+use serde_json::{Value, json};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{CONTROLLERS, User};
 use stoa_registry::read::LabelLookup;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, json_body, task};
 

@@ -1,7 +1,7 @@
 //! Policies in CEL, with bindings, parameters and variables.
 
-use stoa_objects::user::User;
 use serde_json::{Value, json};
+use stoa_objects::user::User;
 
 use super::rig::{EngineFixture, config_map, json_body, task};
 use super::webhooks::{TestWebhookServer, two_versions};

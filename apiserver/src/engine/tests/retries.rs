@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde_json::json;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
-use serde_json::json;
 use stoa_store::{ReplicatedStore, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, now};

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_objects::body::{BodyMediaType, RawBody};
 use stoa_objects::object;
 use stoa_objects::params::Params;
@@ -13,8 +14,9 @@ use stoa_objects::status::StatusError;
 use stoa_objects::user::{MASTERS, User};
 use stoa_registry::authorize::AuthorizationMode;
 use stoa_registry::read::ListPage;
-use serde_json::{Value, json};
-use stoa_store::{KvItem, Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits, Txn, TxnOp};
+use stoa_store::{
+    KvItem, Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits, Txn, TxnOp,
+};
 use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -57,7 +59,12 @@ impl TestPage {
 
 impl From<ListPage> for TestPage {
     fn from(list: ListPage) -> Self {
-        let name = |item: KvItem| stoa_objects::keys::parse(&item.key).unwrap().name.to_owned();
+        let name = |item: KvItem| {
+            stoa_objects::keys::parse(&item.key)
+                .unwrap()
+                .name
+                .to_owned()
+        };
         let names = list.clone().into_items().map(name).collect();
         Self {
             remaining: list.remaining,
@@ -113,7 +120,10 @@ async fn store(
     let address = listener.local_addr().unwrap().to_string();
     let now_s = u64::try_from(Timestamp::now().as_second()).unwrap();
     let ca = ClusterCa::create(now_s).unwrap();
-    let sans = ["127.0.0.1".to_owned(), stoa_store::PEER_SERVER_NAME.to_owned()];
+    let sans = [
+        "127.0.0.1".to_owned(),
+        stoa_store::PEER_SERVER_NAME.to_owned(),
+    ];
     let pair = ca
         .issue(&CertSubject::Server("a".into()), &sans, now_s)
         .unwrap();

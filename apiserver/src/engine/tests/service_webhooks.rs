@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use serde_json::{Value, json};
 use stoa_objects::keys;
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 use tokio::io::DuplexStream;
 use tokio::net::TcpStream;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use serde_json::{Value, json};
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_registry::authorize::policy;
 use stoa_registry::staged_txn::StagedTxn;
-use serde_json::{Value, json};
 
 use super::rig::{self, EngineFixture, now};
 use crate::bootstrap::network::write_if_changed;

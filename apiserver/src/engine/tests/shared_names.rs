@@ -1,9 +1,9 @@
 //! Who owns an Ingress host, a load balancer's port or a port of an external IP.
 
 use futures::future::join_all;
+use serde_json::{Value, json};
 use stoa_manifests::wire::WAITS_FOR_ANNOTATION;
 use stoa_objects::keys;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, json_body, named, value};
 use crate::call::RequestVerb::{self, Create, Delete, Get, Update};

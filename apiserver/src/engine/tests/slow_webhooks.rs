@@ -1,10 +1,10 @@
 //! A controller can have its transaction rejected instead of waiting for a slow webhook.
 
+use serde_json::json;
 use stoa_client::transaction::{AVOID_SLOW_WEBHOOKS, SLOW_WEBHOOK_CODE};
 use stoa_objects::params::Params;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
-use serde_json::json;
 
 use super::rig::{EngineFixture, config_map, json_body, now};
 use super::webhooks::TestWebhookServer;

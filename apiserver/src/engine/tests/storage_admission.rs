@@ -1,10 +1,10 @@
 //! The admission of claims: the default class, expansion, quotas, limits and authors.
 
+use serde_json::{Value, json};
 use stoa_manifests::storage::STATEFUL_SET_ANNOTATION;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{MASTERS, User};
 use stoa_registry::kinds::storage::class::DEFAULT_ANNOTATION;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, now};
 use super::storage::{CLAIMS, claim_spec, ephemeral, sample};

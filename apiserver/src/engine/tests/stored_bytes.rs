@@ -1,10 +1,10 @@
 //! The quota on stored bytes covers every kind and verb, and leaves a full namespace a way out.
 
 use futures::future::join_all;
+use serde_json::{Value, json};
 use stoa_manifests::stored_bytes::QUOTA_ENTRY;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 
 use super::quotas::{quota, wait_for_usage};
 use super::rig::{EngineFixture, config_map, json_body};

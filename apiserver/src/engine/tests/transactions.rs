@@ -1,8 +1,8 @@
 //! Transactions are atomic, applied once, and fenced.
 
+use serde_json::{Value, json};
 use stoa_objects::user::{AGENTS, User};
 use stoa_registry::authorize::policy;
-use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, config_map, task};
 use crate::engine::ApiEngine;

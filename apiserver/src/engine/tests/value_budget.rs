@@ -1,12 +1,12 @@
 //! Bodies, objects and transactions stay within the budget of values, and lists of errors are capped.
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::value_budget::{MAP_VALUES, PROBLEMS_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
 use stoa_objects::body::{self, BodyMediaType, RawBody};
 use stoa_objects::strategic::three_way;
 use stoa_objects::user::User;
 use stoa_objects::{keys, object};
 use stoa_registry::verbs::transaction::OPERATIONS_MAX;
-use serde_json::{Map, Value, json};
 use stoa_store::{StoreLimits, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, json_body};

@@ -11,12 +11,12 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use stoa_objects::body::{BodyMediaType, RawBody};
-use stoa_objects::params::Params;
-use stoa_objects::user::User;
 use rustls::ServerConfig;
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
+use stoa_objects::body::{BodyMediaType, RawBody};
+use stoa_objects::params::Params;
+use stoa_objects::user::User;
 use tokio::net::TcpListener;
 
 use super::rig::{EngineFixture, config_map, json_body, now, task};
@@ -89,7 +89,7 @@ async fn serve(received: Arc<Mutex<Vec<Value>>>, meanwhile: BeforeResponse) -> T
         rcgen::generate_simple_self_signed(["localhost", "hook.default.svc"].map(String::from))
             .unwrap();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -1,9 +1,9 @@
 //! What the controllers create for a workload is admitted as its author's.
 
+use serde_json::{Value, json};
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{MASTERS, User};
 use stoa_registry::authorize::policy;
-use serde_json::{Value, json};
 
 use super::rig::EngineFixture;
 use super::webhooks::{TestWebhookServer, rules};

@@ -1,7 +1,7 @@
 //! The workload kinds: defaults, validation, subresources, deletion, tables and quotas.
 
-use stoa_objects::user::User;
 use serde_json::{Value, json};
+use stoa_objects::user::User;
 
 use super::rig::{EngineFixture, now};
 use crate::table::{self, IncludeObject};

@@ -1,7 +1,7 @@
 //! However a path is spelled, the path that is authorized is the one that is served.
 
-use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 
 use super::{PROTECTED_VALUE, TENANT, anonymous, get, populated_server};
 use crate::raw_client::RawDialer;

@@ -3,10 +3,10 @@
 use std::future::Future;
 use std::time::Duration;
 
-use stoa_apiserver::Options;
 use futures::future::try_join_all;
 use http_body_util::BodyExt;
 use serde_json::json;
+use stoa_apiserver::Options;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;

@@ -1,8 +1,8 @@
 //! The members that the controllers create for a group are admitted as if its author had created
 //! them.
 
-use stoa_apiserver::pki::CertSubject;
 use serde_json::{Value, json};
+use stoa_apiserver::pki::CertSubject;
 
 use super::{ADMIN, JANE, MERGE, TASKS, TenantFixture, assert_refused};
 use crate::rig::raw;

@@ -1,7 +1,7 @@
 //! Each operation of a transaction is treated as a separate request.
 
-use stoa_apiserver::audit::AuditPolicy;
 use serde_json::{Value, json};
+use stoa_apiserver::audit::AuditPolicy;
 
 use super::{ADMIN, JANE, TenantFixture, assert_refused};
 

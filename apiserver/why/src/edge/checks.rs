@@ -11,12 +11,12 @@ pub(super) mod overload;
 pub(super) mod servers;
 pub(super) mod tenants;
 
-use stoa_health::Health;
 use jiff::Timestamp;
 use kube::Client;
+use serde_json::Value;
+use stoa_health::Health;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::API_VERSION;
-use serde_json::Value;
 
 use super::diagnose::Diagnosis;
 use super::lister::ScopedLister;

@@ -25,10 +25,10 @@ use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
-use stoa_manifests::codec;
-use stoa_manifests::kinds::API_VERSION;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_manifests::kinds::API_VERSION;
 
 use super::read::{self, ReadResult, error_text};
 use crate::explain::webhook::ADMISSION_VERSION;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_client::ApiRequestError;
 use kube::{Client, Resource, ResourceExt};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use stoa_client::ApiRequestError;
 
 use super::read::{self, ReadResult};
 use crate::url::path_segment;

@@ -6,6 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::explain::Explanation;
@@ -15,8 +17,6 @@ use stoa_manifests::kinds::{
 };
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::storage;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};

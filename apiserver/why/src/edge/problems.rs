@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use stoa_client::{ApiRequestError, FailureStatus};
 use futures::{StreamExt, stream};
+use stoa_client::{ApiRequestError, FailureStatus};
 
 use jiff::Timestamp;
 use kube::Client;

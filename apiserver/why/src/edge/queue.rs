@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::{Client, ResourceExt};
+use serde::Deserialize;
 use stoa_manifests::kinds::{
     API_VERSION, Agent, Framework, Reservation, ResourcePool, Task, TaskSpec, TaskStatus,
 };
 use stoa_manifests::resources::Resources;
-use serde::Deserialize;
 
 use super::lister::ScopedLister;
 use super::read::{self, ReadResult};

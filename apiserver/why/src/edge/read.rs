@@ -1,17 +1,17 @@
 //! GET requests with typed responses.
 
-use stoa_client::edge::exchange;
-use stoa_client::{ApiRequestError, FailureStatus};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::client::Body;
-use stoa_manifests::codec;
-use stoa_manifests::kinds::API_VERSION;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
+use stoa_client::edge::exchange;
+use stoa_client::{ApiRequestError, FailureStatus};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::API_VERSION;
 
 use crate::url::{path_segment, with_query};
 

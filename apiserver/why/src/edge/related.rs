@@ -1,12 +1,12 @@
 //! Context from related objects: pools, the queue and the agent. Omits what the user may not read.
 
-use stoa_health::UnmetDependency;
 use jiff::Timestamp;
 use kube::Client;
+use serde::de::DeserializeOwned;
+use stoa_health::UnmetDependency;
 use stoa_manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::Resources;
-use serde::de::DeserializeOwned;
 
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};

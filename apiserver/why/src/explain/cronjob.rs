@@ -1,10 +1,10 @@
 //! Explains when a CronJob runs next, and what keeps it from running.
 
-use stoa_cron::Schedule;
-use stoa_health::Health;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::CronJob;
+use stoa_cron::Schedule;
+use stoa_health::Health;
 
 use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
 
@@ -147,7 +147,10 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Fi
     ))
 }
 
-fn parse(job: &CronJob, created: Timestamp) -> Result<(Schedule, TimeZone), stoa_cron::ScheduleError> {
+fn parse(
+    job: &CronJob,
+    created: Timestamp,
+) -> Result<(Schedule, TimeZone), stoa_cron::ScheduleError> {
     let annotations = job.metadata.annotations.as_ref();
     let schedule = Schedule::parse(&job.spec.schedule)?.with_annotations(annotations, created)?;
     let zone = job.spec.time_zone.as_deref().unwrap_or("UTC");

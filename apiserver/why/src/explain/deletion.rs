@@ -1,10 +1,10 @@
 //! Explains which finalizers block the deletion of an object.
 
+use serde_json::Value;
 use stoa_manifests::kinds::agent_group::HOST_FINALIZER;
 use stoa_manifests::kinds::{OUT_OF_SERVICE_TAINT, VOLUME_FINALIZER};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
-use serde_json::Value;
 
 use crate::finding::{Finding, finding};
 use crate::outline::ObjectOutline;

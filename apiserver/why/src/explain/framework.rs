@@ -3,6 +3,7 @@
 //! The causes come from the allocator (`status.demand` and the condition `Offered`), which words them
 //! for the readers of the framework's namespace.
 
+use serde::Deserialize;
 use stoa_manifests::accept::WaitReasons;
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
@@ -12,7 +13,6 @@ use stoa_manifests::kinds::{
     Agent, DemandSource, DemandStatus, Framework, Offer, OfferOutcome, PastOffer, ResourcePool,
 };
 use stoa_manifests::resources::ResourceList;
-use serde::Deserialize;
 
 use super::pool::{self, format_resources};
 use super::{details, first_names};

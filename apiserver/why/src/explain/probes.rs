@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Event, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use stoa_manifests::resources::Milli;
 use serde::Deserialize;
+use stoa_manifests::resources::Milli;
 
 use super::first_names;
 use super::log_line::LogLine;

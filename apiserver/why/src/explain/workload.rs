@@ -133,7 +133,8 @@ pub(crate) fn obstacle(pod: &Pod, now: Timestamp) -> Option<PodObstacle> {
             ObstacleDetails::Events,
         ));
     }
-    if phase == Some("Succeeded") || stoa_health::of_pod(pod, now).level == stoa_health::HealthLevel::Healthy
+    if phase == Some("Succeeded")
+        || stoa_health::of_pod(pod, now).level == stoa_health::HealthLevel::Healthy
     {
         return None;
     }

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use stoa_health::workload::WorkloadView;
 use serde::Serialize;
+use stoa_health::workload::WorkloadView;
 
 /// The kind and name of an object, a server or a user.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -7,12 +7,12 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use stoa_health::UnmetDependency;
 use jiff::Timestamp;
+use serde::Serialize;
+use stoa_health::UnmetDependency;
 use stoa_manifests::duration::Span;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{Milli, Ratio, Resources};
-use serde::Serialize;
 
 use super::object_name::ObjectName;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use stoa_client::clock::{Validity, describe_end};
-use stoa_health::Health;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
 use serde::Deserialize;
+use stoa_client::clock::{Validity, describe_end};
+use stoa_health::Health;
 
 use super::{ProblemExample, ProblemGroups};
 use crate::finding::{ObjectName, finding};

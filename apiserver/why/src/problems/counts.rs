@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_health::HealthLevel;
 use serde::Serialize;
+use stoa_health::HealthLevel;
 
 use super::ProblemGroup;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use stoa_manifests::kinds::API_VERSION;
 use serde::Deserialize;
+use stoa_manifests::kinds::API_VERSION;
 
 use crate::explain::webhook::ADMISSION_VERSION;
 use crate::finding::ObjectName;

@@ -1,10 +1,10 @@
 //! The problems of an object of any kind: its conditions, its phase and its deletion.
 
-use stoa_health::{Health, HealthLevel, UnmetDependency, conditions};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use stoa_health::{Health, HealthLevel, UnmetDependency, conditions};
 use stoa_manifests::codec;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::agent::{

@@ -1,9 +1,9 @@
 //! The entries of a ResourceQuota that are nearly used up.
 
-use stoa_health::Health;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use stoa_health::Health;
 use stoa_manifests::resources::Milli;
 use stoa_manifests::stored_bytes::QUOTA_ENTRY;
 

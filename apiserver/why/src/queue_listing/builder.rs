@@ -3,11 +3,11 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_health::UnmetDependency;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use stoa_health::UnmetDependency;
 use stoa_manifests::duration::Span;
 
 use stoa_manifests::kinds::{

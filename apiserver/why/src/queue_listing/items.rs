@@ -2,9 +2,9 @@
 //!
 //! A *parent* is work that a group or a Job depends on. It is not the object's owner.
 
-use stoa_health::UnmetDependency;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use stoa_health::UnmetDependency;
 use stoa_manifests::explain::Explanation;
 use stoa_manifests::kinds::{
     DemandSource, Framework, Reservation, Scheduler, Task, TaskGroup, TaskSpec,

@@ -1,8 +1,8 @@
 //! Which work is listed, in which order and with which expected start; and the spans of agents.
 
 use jiff::Timestamp;
-use stoa_manifests::kinds::{Agent, Task};
 use serde_json::json;
+use stoa_manifests::kinds::{Agent, Task};
 
 use super::builder::{QueueContext, QueueListingBuilder};
 use super::timeline::TimelineBuilder;

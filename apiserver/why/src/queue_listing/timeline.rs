@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::{Agent, AgentPhase, Reservation, Task};
 use stoa_manifests::resources::{ResourceList, Resources};
-use serde::{Deserialize, Serialize};
 
 use self::span::{TimelineSpan, TimelineSpanType};
 use self::sums::{TimelineSum, TimelineSums};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_manifests::storage::VOLUME_NAMESPACE;
-use serde::{Deserialize, Serialize};
 
 use crate::finding::ObjectName;
 use crate::url::path_segment;

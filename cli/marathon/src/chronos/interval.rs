@@ -89,7 +89,9 @@ pub(super) fn convert(
 pub(crate) fn time_zone(field: &SourceField<'_>) -> Option<TimeZone> {
     let name = field.text()?;
     let unknown = || field.invalid(format!("{name:?} is not a time zone such as Europe/Berlin"));
-    stoa_cron::time_zone(&iana_name(&name)).ok().or_else(unknown)
+    stoa_cron::time_zone(&iana_name(&name))
+        .ok()
+        .or_else(unknown)
 }
 
 /// Translates the names that only Java knows: its common abbreviations, and whole hours from GMT.

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use stoa_apiserver::pki::{self, CertAndKey, KubeconfigParts};
 use clap::builder::NonEmptyStringValueParser;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -13,9 +12,10 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use stoa_manifests::duration::Span;
 use serde::Deserialize;
 use serde_json::json;
+use stoa_apiserver::pki::{self, CertAndKey, KubeconfigParts};
+use stoa_manifests::duration::Span;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, items, path_segment};

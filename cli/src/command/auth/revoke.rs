@@ -3,17 +3,17 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::pki::{normalize_serial, serial_of_pem};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::ValueEnum;
 use clap::builder::NonEmptyStringValueParser;
 use kube::config::Kubeconfig;
+use serde_json::{Value, json};
+use stoa_apiserver::pki::{normalize_serial, serial_of_pem};
 use stoa_manifests::codec;
 use stoa_manifests::decode;
 use stoa_manifests::kinds::{API_VERSION, RevocationSpec};
 use stoa_manifests::token::JoinToken;
-use serde_json::{Value, json};
 
 use crate::cluster::CliRequest;
 use crate::command::console::SESSIONS_PATH;

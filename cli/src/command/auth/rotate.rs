@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_client::ApiRequestError;
-use stoa_manifests::codec;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use stoa_client::ApiRequestError;
+use stoa_manifests::codec;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{CliRequest, ClusterConnection, without_hint};

@@ -2,8 +2,8 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use kube::ResourceExt;
-use stoa_manifests::kinds::{API_VERSION, Throttle, ThrottleSpec};
 use serde_json::json;
+use stoa_manifests::kinds::{API_VERSION, Throttle, ThrottleSpec};
 
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};

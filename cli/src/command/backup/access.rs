@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_apiserver::backup::export::ExportedObject;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding, Subject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use stoa_apiserver::backup::export::ExportedObject;
 
 use super::objects::RestoredObject;
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};

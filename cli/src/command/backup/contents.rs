@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use stoa_apiserver::backup::export::{self, NamespaceExport};
 use stoa_client::ApiRequestError;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::wire::BackupReview;
-use serde_json::{Value, json};
 
 use super::exclusions::Exclusions;
 use super::{CLAIMS, images};

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use stoa_manifests::storage;
 use tokio_util::sync::CancellationToken;
 

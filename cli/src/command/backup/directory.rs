@@ -14,17 +14,17 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use stoa_apiserver::backup::export::{ExportedObject, NamespaceExport};
-use stoa_apiserver::backup::{DataKey, VersionRecord, current_record, migrate_objects};
 use flate2::CrcReader;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use stoa_apiserver::backup::export::{ExportedObject, NamespaceExport};
+use stoa_apiserver::backup::{DataKey, VersionRecord, current_record, migrate_objects};
 use stoa_manifests::decode::to_utf8;
 use stoa_manifests::kinds::upload::UploadSpec;
 use stoa_manifests::wire::ArchivedImage;
 use stoa_manifests::{codec, storage};
-use serde::{Deserialize, Serialize};
 
 use super::exclusions::{IMAGES, SPECIAL_FILES};
 use super::{CLAIMS, describe_missing, migrations, warning_line};

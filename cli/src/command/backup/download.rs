@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use stoa_client::ApiRequestError;
 use futures::TryStreamExt;
+use stoa_client::ApiRequestError;
 
 use super::directory::ArchiveChecksum;
 use crate::atomic_file::AtomicFile;

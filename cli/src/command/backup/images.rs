@@ -8,8 +8,8 @@ use std::path::Path;
 
 use stoa_image::loaded::full_name as full_image_name;
 
-use stoa_manifests::wire::{ArchivedImage, ArchivedImageList, BackupReview};
 use serde_json::{Value, json};
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList, BackupReview};
 
 use super::directory::{BackupDirectory, BackupIndex, image_part, unreadable};
 use super::exclusions::{IMAGES, split};

@@ -3,8 +3,8 @@
 //!
 //! The index's `version` is the number of steps that it needs no more. Releases 0.4.0 and 0.5.0 wrote none.
 
-use stoa_apiserver::backup::VersionRecord;
 use serde_json::{Map, Value, json};
+use stoa_apiserver::backup::VersionRecord;
 
 use super::directory::image_part;
 

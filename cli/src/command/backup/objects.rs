@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use stoa_objects::metadata::{self, LAST_APPLIED};
-use stoa_apiserver::backup::export::{self, ExportedObject};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
+use serde_json::{Value, json};
+use stoa_apiserver::backup::export::{self, ExportedObject};
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
-use serde_json::{Value, json};
+use stoa_objects::metadata::{self, LAST_APPLIED};
 use tokio::time::Instant;
 
 use super::directory::SavedClaim;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
-use stoa_manifests::kinds::Task;
 use serde_json::json;
+use stoa_manifests::kinds::Task;
 use tokio::time::{Instant, sleep};
 
 use super::claims::check_whole;

@@ -10,10 +10,10 @@ mod target;
 
 use std::collections::BTreeMap;
 
-use stoa_objects::registry::builtin;
-use stoa_apiserver::backup::export::ExportedObject;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use stoa_apiserver::backup::export::ExportedObject;
 use stoa_manifests::accept::POOL_ANNOTATION;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
@@ -21,7 +21,7 @@ use stoa_manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
 use stoa_manifests::kinds::submitter::RUN_AS_ANNOTATION;
 use stoa_manifests::kinds::tenant::{LEVEL_LABEL, LOCAL_IMAGES_ANNOTATION};
 use stoa_manifests::storage::LOCAL_CLASS;
-use serde_json::{Value, json};
+use stoa_objects::registry::builtin;
 
 use super::directory::BackupIndex;
 use super::exclusions::Exclusions;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use serde_json::Value;
 use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use stoa_apiserver::backup::{self, SnapshotKeySource};
-use serde_json::Value;
 
 use super::access::AccessTarget;
 use super::directory::{BackupDirectory, BackupIndex, claim_part, image_part};

@@ -7,14 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use futures::{StreamExt, stream};
 use kube::ResourceExt;
+use serde_json::json;
+use stoa_apiserver::backup::export::{ExportedObject, RESULTS};
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::kinds::{API_VERSION, GROUP, Task};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::JOB_NAME_LABEL;
-use serde_json::json;
 
 use super::directory::{ArchiveChecksum, BackupDirectory, BackupIndex};
 use super::download::{self, DownloadError};
@@ -85,7 +85,8 @@ pub(super) async fn save(
             files.push(file);
         }
     };
-    let listed = stoa_why::for_each(cluster.client(), &collection(cluster, "tasks"), add_task).await;
+    let listed =
+        stoa_why::for_each(cluster.client(), &collection(cluster, "tasks"), add_task).await;
     listed.map_err(|error| cluster.to_cli_error(error))?;
     for history in histories(cluster, &with_unfinished).await? {
         if is_wanted(&history.work) {

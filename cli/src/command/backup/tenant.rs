@@ -1,10 +1,10 @@
 //! The pools that a restored namespace needs. They belong to the cluster, so no backup has them.
 
-use stoa_apiserver::backup::export::ExportedObject;
 use k8s_openapi::api::rbac::v1::RoleBinding;
+use serde_json::{Value, json};
+use stoa_apiserver::backup::export::ExportedObject;
 use stoa_manifests::kinds::API_VERSION;
 use stoa_manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
-use serde_json::{Value, json};
 
 use super::directory::BackupIndex;
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment, with_query};

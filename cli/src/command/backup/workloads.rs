@@ -8,10 +8,10 @@ use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet}
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use kube::{Resource, ResourceExt};
-use stoa_manifests::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use stoa_manifests::codec;
 use stoa_why::STOPPED_FOR_RESTORE_ANNOTATION as STOPPED_ANNOTATION;
 
 use crate::apply::MERGE_PATCH;

@@ -4,10 +4,10 @@ use std::fmt;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use stoa_manifests::dependency::{WorkKind, WorkRef, job_awaits_parents};
 use stoa_manifests::kinds::{PodGang, TaskGroup};
 use stoa_manifests::workload::{IndexSet, JobCancellation};
-use serde_json::{Value, json};
 
 use crate::apply::{JSON_PATCH, MERGE_PATCH};
 use crate::cluster::decode;

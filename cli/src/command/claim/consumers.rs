@@ -6,9 +6,9 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use kube::{Resource, ResourceExt};
+use serde::de::DeserializeOwned;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::{storage, workload};
-use serde::de::DeserializeOwned;
 
 use crate::cluster::{CliRequest, ClusterConnection, items};
 use crate::exit::CliResult;

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use stoa_apiserver::backup::export::PREVIOUS_AGENT_ANNOTATION;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt};
-use stoa_manifests::storage;
 use serde_json::{Value, json};
+use stoa_apiserver::backup::export::PREVIOUS_AGENT_ANNOTATION;
+use stoa_manifests::storage;
 use tokio::time::{Instant, sleep};
 
 use super::ClaimTransfer;

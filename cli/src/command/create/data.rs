@@ -10,11 +10,11 @@ use clap::builder::NonEmptyStringValueParser;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use stoa_manifests::names;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use serde_json::{Value, json};
+use stoa_manifests::names;
 
 use super::env_file;
 use crate::command::write::key_value;
@@ -209,7 +209,11 @@ fn check_key_pair(cert: &[u8], key: &[u8]) -> Result<(), &'static str> {
         CertificateDer::from_pem_slice(cert).or(Err("--cert contains no PEM certificate"))?;
     let key = PrivateKeyDer::from_pem_slice(key).or(Err("--key contains no PEM private key"))?;
     // A key of a type that ring lacks may still suit the program that reads the Secret.
-    match CertifiedKey::from_der(vec![cert], key, &rustls::crypto::ring::default_provider()) {
+    match CertifiedKey::from_der(
+        vec![cert],
+        key,
+        &rustls::crypto::aws_lc_rs::default_provider(),
+    ) {
         Err(rustls::Error::InconsistentKeys(_)) => Err("--key is not the key of --cert"),
         Ok(_) | Err(_) => Ok(()),
     }

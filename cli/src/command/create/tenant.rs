@@ -5,9 +5,12 @@ mod bounds;
 use std::time::Duration;
 
 use clap::{ArgGroup, ValueEnum};
+use serde_json::{Value, json};
 use stoa_client::transaction::{PATH, UnresolvedTransaction};
 use stoa_client::{ApiRequestError, Backoff, submit};
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
 use stoa_manifests::kinds::namespace_uid::{UID_ANNOTATION, parse_uid};
 use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 use stoa_manifests::kinds::submitter::{RUN_AS_ANNOTATION, RUN_AS_SUBMITTER};
@@ -15,7 +18,6 @@ use stoa_manifests::kinds::tenant::{self, LEVEL_LABEL, TENANT_LABEL};
 use stoa_manifests::kinds::{API_VERSION, Quota};
 use stoa_manifests::names;
 use stoa_manifests::resources::ResourceList;
-use serde_json::{Value, json};
 
 use self::bounds::{TenantBounds, describe};
 use crate::cluster::{ClusterConnection, with_query};

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use stoa_manifests::kinds::{API_VERSION, RestartPolicy, Task};
 use serde::de::DeserializeOwned;
+use stoa_manifests::kinds::{API_VERSION, RestartPolicy, Task};
 
 use super::Args;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};

@@ -1,7 +1,7 @@
 //! `stoa get -w`: lists objects, then watches for changes.
 
-use stoa_client::ListWatchUpdate;
 use serde_json::Value;
+use stoa_client::ListWatchUpdate;
 
 use super::{Args, ResourceArg};
 use crate::cluster::{ACCEPT_TABLE, ClusterConnection, JSON};

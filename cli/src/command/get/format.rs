@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
+use serde_json::Value;
 use stoa_manifests::jsonpath::JsonPathExpr;
 use stoa_manifests::resources::Milli;
-use serde_json::Value;
 
 use crate::exit::{CliError, CliResult};
 use crate::output::go_template::{GoTemplate, go_format};

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-use stoa_client::channel::ChannelFrame;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
 use serde_json::{Value, json};
+use stoa_client::channel::ChannelFrame;
+use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
 use tokio::sync::mpsc;
 
 use super::ImageTargets;

@@ -7,11 +7,11 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use stoa_image::loaded::full_name as full_image_name;
 use bytes::BytesMut;
+use futures::future::{OptionFuture, join, join_all};
 use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use stoa_client::edge::socket::{self, WebSocketWriter};
-use futures::future::{OptionFuture, join, join_all};
+use stoa_image::loaded::full_name as full_image_name;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_image::loaded::full_name as full_image_name;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
+use stoa_image::loaded::full_name as full_image_name;
 use stoa_manifests::kinds::Task;
 
 use super::ImageTargets;

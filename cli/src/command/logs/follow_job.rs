@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use stoa_client::ListWatchUpdate;
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
+use stoa_client::ListWatchUpdate;
 use stoa_manifests::kinds::Task;
 
 use super::job_runs::JobRuns;

@@ -1,13 +1,13 @@
 //! Finds the runs of an array or another Job. They are read from its Tasks and its history.
 
-use stoa_client::ListWatchUpdate;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use serde_json::Value;
+use stoa_client::ListWatchUpdate;
 use stoa_manifests::dependency::{WorkKind, WorkRef};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::workload::{IndexSet, JOB_UID_LABEL, is_array};
-use serde_json::Value;
 
 use crate::cluster::{ClusterConnection, JSON, decode, with_query};
 use crate::command::history::{self, RowFilter, RunSet};

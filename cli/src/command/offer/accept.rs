@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde_json::json;
 use stoa_client::ApiRequestError;
 use stoa_manifests::kinds::{Acceptance, AcceptedTask, Offer, Task};
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::search::{OfferCombination, OfferSearchFlags, check_external, combinations};

@@ -1,8 +1,8 @@
 //! `stoa offer decline`.
 
 use kube::ResourceExt;
-use stoa_manifests::kinds::{Offer, Refusal};
 use serde_json::json;
+use stoa_manifests::kinds::{Offer, Refusal};
 
 use super::search::{OfferSearchFlags, check_external};
 use super::{OfferResponder, name_parser, refusal};

@@ -1,7 +1,7 @@
 //! Reads and prints the causes for which the server refuses an accept or a decline.
 
-use stoa_client::ApiRequestError;
 use kube::core::response::StatusCause;
+use stoa_client::ApiRequestError;
 use stoa_manifests::accept::RefusalCause;
 
 use crate::cluster::ClusterConnection;

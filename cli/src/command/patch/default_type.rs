@@ -2,9 +2,9 @@
 //! lists by key. Other kinds than Kubernetes' own take only a merge patch, which replaces all lists.
 //! A dry run shows whether a list that is replaced would lose anything.
 
+use serde_json::Value;
 use stoa_client::ApiRequestError;
 use stoa_objects::strategic::MergeRules;
-use serde_json::Value;
 
 use super::PatchTypeArg;
 use crate::cluster::{CliRequest, CliResponse, ClusterConnection, with_query};

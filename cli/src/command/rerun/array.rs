@@ -3,15 +3,17 @@
 
 use std::time::Duration;
 
-use stoa_client::transaction::{PATH, UnresolvedTransaction};
-use stoa_client::{ApiRequestError, Backoff, TransactionOutcome, submit};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use serde_json::{Value, json};
+use stoa_client::transaction::{PATH, UnresolvedTransaction};
+use stoa_client::{ApiRequestError, Backoff, TransactionOutcome, submit};
+use stoa_manifests::bundle::{
+    Transaction, TransactionOperation, TransactionTarget, TransactionVerb,
+};
 use stoa_manifests::dependency::{WorkKind, WorkRef};
 use stoa_manifests::kinds::submission::Submission;
 use stoa_manifests::workload::{IndexSet, RERUN_INDEXES_ANNOTATION};
-use serde_json::{Value, json};
 
 use super::changes::RerunChanges;
 use super::{FIELD_MANAGER, job_patch, later_steps, send_patch, submission_changes};

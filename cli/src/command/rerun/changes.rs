@@ -238,9 +238,9 @@ fn set_size(list: &mut ResourceList, resource: &str, size: &str) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use stoa_manifests::kinds::TaskStatus;
     use stoa_manifests::lifecycle::{is_outdated, process_at_bind};
-    use serde_json::json;
 
     use super::*;
 

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use serde::de::DeserializeOwned;
 use stoa_manifests::dependency::{self, After, Dependency, WorkKind, WorkRef, has_job_started};
 use stoa_manifests::kinds::{Task, TaskGroup};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::{IndexParent, IndexSet, JobCancellation};
-use serde::de::DeserializeOwned;
 
 use crate::cluster::ClusterConnection;
 use crate::command::work;

@@ -1,7 +1,7 @@
 //! What `stoa rerun` changes in a stored submission: the script, the sent files, and the submitter's variables and umask.
 
-use stoa_manifests::kinds::submission::{SealedVariables, Submission};
 use serde_json::Value;
+use stoa_manifests::kinds::submission::{SealedVariables, Submission};
 
 use crate::cluster::ClusterConnection;
 use crate::command::job_script::{JobScript, SbatchLines};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_objects::metadata::LAST_APPLIED;
-use serde_json::{Value, json};
 use stoa_why::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
 
 use crate::exit::{CliError, CliResult};

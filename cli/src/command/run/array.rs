@@ -1,10 +1,10 @@
 //! `stoa run --array` and `--nodes`: submits an Indexed Job.
 
-use stoa_client::ApiRequestError;
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
+use serde_json::{Value, json};
+use stoa_client::ApiRequestError;
 use stoa_manifests::dependency::{WorkKind, WorkRef};
 use stoa_manifests::kinds::{Framework, Task};
-use serde_json::{Value, json};
 
 use super::array_job::{ArrayRequest, job_manifest};
 use super::{DEFAULT_FRAMEWORK, collection_path, create, try_create};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::{Value, json};
 use stoa_manifests::accept::POOL_ANNOTATION;
 use stoa_manifests::dependency::{RequiredEnd, WorkRef};
 use stoa_manifests::kinds::gpu::GpuSelector;
@@ -14,7 +15,6 @@ use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, ARRAY_MANAGER, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet,
 };
 use stoa_objects::metadata::ANNOTATION_BYTES_MAX;
-use serde_json::{Value, json};
 
 use super::nodes_job;
 use crate::command::job_script::variables;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_client::ListWatchUpdate;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::json;
+use stoa_client::ListWatchUpdate;
 use stoa_manifests::dependency::{WorkKind, WorkRef, job_conditions};
 use stoa_manifests::workload::IndexSet;
-use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::array_progress::{IndexCounts, ProgressMeter};

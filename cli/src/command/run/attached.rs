@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{Attach, Task};
 use stoa_manifests::lifecycle::is_success;
-use serde_json::{Value, json};
+use stoa_why::explain;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use stoa_why::explain;
 
 use super::follow::TaskFollower;
 use super::pipe::{InputSource, Pipe};

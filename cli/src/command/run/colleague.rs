@@ -3,9 +3,9 @@
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt;
+use serde_json::json;
 use stoa_manifests::kinds::pool::{DEFAULT_POOL, POOLS_ANNOTATION};
 use stoa_manifests::kinds::submitter::{RUN_AS_ANNOTATION, is_account_name, user_framework};
-use serde_json::json;
 
 use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::exit::CliResult;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::Job;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_manifests::dependency::{After, WorkKind, WorkRef};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::submission::Submission;
 use stoa_manifests::kinds::upload::{Upload, UploadContent};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::array_flags::ArrayPlan;
 use super::item_list::NewItems;

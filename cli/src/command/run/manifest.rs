@@ -4,10 +4,10 @@ pub(super) mod script;
 
 use std::net::IpAddr;
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::API_VERSION;
 use stoa_manifests::kinds::gpu::GpuSelector;
-use serde_json::{Map, Value, json};
 
 use super::DEFAULT_FRAMEWORK;
 use super::submission::JobPlace;

@@ -1,9 +1,9 @@
 //! `stoa run --nodes`: a gang with one Pod on each of several hosts, whose members know each other.
 
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::PodGang;
 use stoa_manifests::workload::{JOB_NAME_LABEL, PEERS_ANNOTATION};
-use serde_json::{Value, json};
 
 use crate::ambient;
 use crate::cluster::decode;

@@ -1,8 +1,8 @@
 //! Escapes `$$` and `$(NAME)` in a command and its environment, so that they arrive as typed.
 
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Task, escape_references};
-use serde_json::Value;
 
 /// Escapes the references of a task, if they would be expanded.
 pub(super) fn escape_if_expanded(task: &mut Value) {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use rustix::fs::Mode;
+use rustix::process::umask;
+use serde_json::json;
 use stoa_manifests::kinds::API_VERSION;
 use stoa_manifests::kinds::submission::SealedVariables;
 use stoa_manifests::wire::SealRequest;
 use stoa_manifests::workload::peer_variable_names;
-use rustix::fs::Mode;
-use rustix::process::umask;
-use serde_json::json;
 
 use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::exit::{CliError, CliResult};

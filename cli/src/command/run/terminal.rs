@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use serde_json::{Map, Value, json};
 use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDIN};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::attached::{exit_with_task_status, stop_or_warn};

@@ -92,8 +92,9 @@ fn json_items(listing: &RunListing) -> CliResult {
 
 fn yaml_items(listing: &RunListing) -> CliResult {
     output::raw_line("items:")?;
-    batches(listing)
-        .try_for_each(|batch| output::raw(stoa_manifests::decode::to_yaml(&json!(batch)).as_bytes()))
+    batches(listing).try_for_each(|batch| {
+        output::raw(stoa_manifests::decode::to_yaml(&json!(batch)).as_bytes())
+    })
 }
 
 fn batches(listing: &RunListing) -> impl Iterator<Item = Vec<RunRow>> {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
+use serde::Serialize;
 use stoa_manifests::kinds::run_table::RunSource;
 use stoa_manifests::kinds::{RunSummary, Task};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
 use stoa_manifests::workload::JOB_NAME_LABEL;
-use serde::Serialize;
 use stoa_why::UnmetDependency;
 
 use crate::command::history::RunSet;
@@ -155,8 +155,8 @@ pub(super) fn seconds(from: Option<Timestamp>, to: Option<Timestamp>) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::workload::COMPLETION_INDEX_KEY;
     use serde_json::json;
+    use stoa_manifests::workload::COMPLETION_INDEX_KEY;
 
     use super::*;
 

@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use kube::{Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_controllers::model::{CachedTask, ObjectKey};
 use stoa_controllers::object_cache::ObjectCache;
 use stoa_controllers::txn::format_micro_time;
-use kube::{Resource, ResourceExt};
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{AbilitySet, Agent, Task, VOLUME_FINALIZER, VolumeObject, VolumePhase};
 use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::cluster::ObjectChange;
 
@@ -52,7 +52,10 @@ enum RunEnd {
 
 impl VirtualAgents {
     pub(super) fn observe(&mut self, change: ObjectChange) {
-        let key = (change.resource, stoa_simulator::server::key_of(&change.object));
+        let key = (
+            change.resource,
+            stoa_simulator::server::key_of(&change.object),
+        );
         if !change.is_removal {
             self.changed.insert(key, change.object);
             return;

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use serde::Serialize;
+use serde_json::{Value, json};
 use stoa_apiserver::{KeyChange, MemoryApiServer, MemoryReconcilers};
 use stoa_client::FailureStatus;
 use stoa_controllers::core::{ControllerCore, CoreSettings, ScoreScope};
@@ -15,8 +17,6 @@ use stoa_objects::params::FieldValidation;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, MASTERS, User};
 use stoa_objects::{keys, object};
-use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::agents::{AgentReport, VirtualAgents};
 

@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use serde::de::DeserializeOwned;
 use stoa_manifests::client_load::{ClientLoad, ServerLoad, ServerLoadList};
 use stoa_manifests::stored_bytes::StoredBytesList;
-use serde::de::DeserializeOwned;
 
 use super::{TopSortOrder, format_size};
 use crate::cluster::{CliRequest, ClusterConnection, decode};

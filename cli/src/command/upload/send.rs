@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::ApiRequestError;
+use aws_lc_rs::digest::{SHA256, digest};
 use futures::{StreamExt, TryStreamExt, stream};
-use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadContent, UploadResponse, UploadSpec};
-use ring::digest::{SHA256, digest};
 use serde_json::json;
+use stoa_client::ApiRequestError;
+use stoa_manifests::kinds::upload::{
+    Upload, UploadChunk, UploadContent, UploadResponse, UploadSpec,
+};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 

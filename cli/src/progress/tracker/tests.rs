@@ -1,8 +1,8 @@
 //! Table tests of the progress tracker: events in, lines out.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::RestartPolicy;
 use stoa_manifests::lifecycle::process_at_bind;
-use serde_json::{Value, json};
 
 use super::*;
 

@@ -6,8 +6,8 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
 
-use stoa_agent::ResetVolumes;
 use serde::{Deserialize, Serialize};
+use stoa_agent::ResetVolumes;
 
 /// What needs root of the namespaces.
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,9 +29,8 @@ impl HolderRequest {
             format!("{what}: {}", stoa_client::error_chain(error))
         };
         match self {
-            Self::Unshare => {
-                stoa_agent::rootless::unshare().map_err(|e| with("cannot create a user namespace", &e))
-            }
+            Self::Unshare => stoa_agent::rootless::unshare()
+                .map_err(|e| with("cannot create a user namespace", &e)),
             Self::Prepare => {
                 let features = stoa_agent::host_features();
                 if !(features.mounts && features.overlay) {

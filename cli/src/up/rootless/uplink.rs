@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::{env, io};
 
-use stoa_agent::rootless::UPLINK_NETWORK;
 use rustix::process::{Signal, set_parent_process_death_signal};
+use stoa_agent::rootless::UPLINK_NETWORK;
 
 use crate::up::child::ChildCommand;
 

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use stoa_client::{Api, ApiRequestError, ObjectWatcher, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::PostParams;
 use kube::core::ObjectMeta;
 use kube::{Client, Resource, ResourceExt};
+use stoa_client::{Api, ApiRequestError, ObjectWatcher, error_chain};
 use stoa_manifests::kinds::Framework;
 use stoa_manifests::kinds::framework::{RELEASE_ANNOTATION, ReleaseReason};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -51,7 +51,11 @@ impl SchedulerLease {
         Self {
             client: client.clone(),
             api: Api::namespaced(client.clone(), &framework.namespace().unwrap_or_default()),
-            holder: format!("{host}-{}-{:x}", std::process::id(), stoa_client::random_u64()),
+            holder: format!(
+                "{host}-{}-{:x}",
+                std::process::id(),
+                stoa_client::random_u64()
+            ),
             initial: Lease {
                 metadata,
                 spec: None,

@@ -1,9 +1,9 @@
 //! The watches of the further kinds that a scheduler has asked for.
 
-use stoa_client::{ApiRequestError, ListWatchUpdate, ObjectSource, ObjectWatcher};
 use futures::stream::{self, BoxStream, StreamExt};
 use kube::Client;
 use kube::core::DynamicObject;
+use stoa_client::{ApiRequestError, ListWatchUpdate, ObjectSource, ObjectWatcher};
 
 use super::BACKOFF;
 use crate::watched::WatchedKind;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_client::FailureStatus;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use stoa_client::FailureStatus;
 use stoa_manifests::accept::GangId;
 use stoa_manifests::kinds::{AgentChoice, Task};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
 use stoa_manifests::accept::PlacementScores;
 use stoa_manifests::kinds::Framework;
-use serde_json::{Value, json};
 
 use super::{HOLD, has_passed};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_client::FailureStatus;
 use jiff::{SignedDuration, Timestamp};
 use kube::{Resource, ResourceExt};
+use stoa_client::FailureStatus;
 use stoa_manifests::accept::GangId;
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::kinds::Framework;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use serde_json::json;
 use stoa_manifests::accept::{FreeCapacity, PlacementScores};
 use stoa_manifests::kinds::{AgentChoice, Offer, OfferSpec, Task};
-use serde_json::json;
 
 use super::demand::RoundDemand;
 use super::{DriverSession, HOLD, REFUSAL_MEMORY, has_passed};

@@ -1,9 +1,9 @@
 //! Rounds of a first-fit scheduler on given objects.
 
+use serde_json::{Value, json};
 use stoa_client::FailureStatus;
 use stoa_manifests::codec::from_value;
 use stoa_manifests::kinds::{GroupPlacement, ReservationSpec, VolumeSpec};
-use serde_json::{Value, json};
 
 use super::*;
 use crate::request::DriverRequest;

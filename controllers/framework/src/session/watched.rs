@@ -1,7 +1,7 @@
 //! How a session follows the further kinds that its scheduler watches.
 
-use stoa_client::ListWatchUpdate;
 use kube::core::DynamicObject;
+use stoa_client::ListWatchUpdate;
 
 use super::DriverSession;
 use crate::watched::WatchedKind;

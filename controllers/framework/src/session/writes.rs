@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Resource, ResourceExt};
+use serde_json::{Value, json};
 use stoa_manifests::accept::WaitReasons;
 use stoa_manifests::bundle::TransactionVerb;
-use stoa_manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, Reservation, ReservationSpec, Task};
-use serde_json::{Value, json};
+use stoa_manifests::kinds::{
+    Framework, PREEMPTION_COST_ANNOTATION, Reservation, ReservationSpec, Task,
+};
 
 use super::{DriverSession, REFUSAL_MEMORY, has_passed};
 use crate::request::DriverRequest;

@@ -1,6 +1,5 @@
 //! A scheduler that chooses agents, watches ConfigMaps and sets preemption costs, and the API's new types.
 
-use stoa_manifests::duration::Span;
 use stoa_framework::k8s_openapi::api::core::v1::ConfigMap;
 use stoa_framework::kinds::gpu::{GpuCard, GpuHealth, GpuSelector};
 use stoa_framework::kinds::ingress_parameters::{
@@ -15,6 +14,7 @@ use stoa_framework::{
     AcceptRefusal, AgentOffer, Driver, FrameworkObject, FrameworkScheduler, ResourceExt, Round,
     TaskUnit, WatchableObject,
 };
+use stoa_manifests::duration::Span;
 
 /// Makes each unit wait for the agent that the ConfigMap `pins` has for it.
 struct PinningSchedulerOfRelease;

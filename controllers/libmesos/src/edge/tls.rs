@@ -23,7 +23,7 @@ pub(super) fn client_config(is_https: bool) -> Result<Option<ClientConfig>, Stri
         return Ok(None);
     };
     WARNED.call_once(|| settings.warnings.iter().for_each(|text| system::log(text)));
-    let provider = crypto::ring::default_provider();
+    let provider = crypto::aws_lc_rs::default_provider();
     let algorithms = provider.signature_verification_algorithms;
     let versions = [(&TLS13, settings.allows_1_3), (&TLS12, settings.allows_1_2)];
     let versions = versions.into_iter().filter(|(_, allowed)| *allowed);

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use stoa_client::{ApiRequestError, Backoff, error_chain};
 use kube::Client;
+use stoa_client::{ApiRequestError, Backoff, error_chain};
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::kinds::agent_group::AgentToken;
 use stoa_manifests::resources::{GPUS, ResourceList};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stoa_client::{Api, ApiRequestError};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Client, ResourceExt};
+use stoa_client::{Api, ApiRequestError};
 use stoa_manifests::explain::Cause;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::agent_group::HostProvisioning;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kube::api::{Patch, PatchParams};
+use kube::{Client, ResourceExt};
+use serde_json::Value;
 use stoa_client::{
     Api, ApiRequestError, Backoff, ListWatchUpdate, ObjectWatcher, Reflector, error_chain,
 };
-use kube::api::{Patch, PatchParams};
-use kube::{Client, ResourceExt};
 use stoa_manifests::kinds::{Agent, AgentGroup};
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_controllers::model::{CachedTask, ObjectKey, ObjectName};
 use stoa_controllers::object_cache::ObjectCache;
 use stoa_controllers::txn;
 use stoa_manifests::duration::Span;
 use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use stoa_manifests::resources::Resources;
-use serde_json::{Value, json};
 
 use super::job::ReplayJob;
 use super::meter::{MeteredState, ReplayMeter};

@@ -6,6 +6,7 @@ pub(super) mod what_if;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
 use stoa_controllers::core::{ControllerCore, CoreSettings};
 use stoa_controllers::effect::{BatchResponse, Effect};
 use stoa_controllers::event::Event;
@@ -14,7 +15,6 @@ use stoa_controllers::object_cache::{ListWatchEvent, WatchedEvent};
 use stoa_controllers::time::UnixMillis;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::duration::Span;
-use serde_json::{Value, json};
 
 use self::schedulers::ReplaySchedulers;
 pub(super) use self::schedulers::SchedulerFactory;

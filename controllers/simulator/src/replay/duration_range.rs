@@ -1,10 +1,10 @@
 //! `DurationRange`: a duration, or a range over which the durations of many tasks are spread
 //! evenly.
 
-use stoa_manifests::codec;
-use stoa_manifests::duration::Span;
 use serde::Deserialize;
 use serde_json::Value;
+use stoa_manifests::codec;
+use stoa_manifests::duration::Span;
 
 /// A duration such as `30s`, or a range such as `1m..10m`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::json;
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::agent_group::{HostState, LEASE_MS};
 use stoa_manifests::kinds::{Agent, AgentGroup, AgentPhase};
-use serde_json::json;
 
 use super::report::AgentGroupReport;
 use super::to_f64;

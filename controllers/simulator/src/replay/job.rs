@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_controllers::model::{ObjectKey, ObjectName};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::API_VERSION;
-use serde_json::{Value, json};
 
 /// Maximum number of tasks in a TaskGroup, as in its schema.
 pub(super) const GANG_SIZE_MAX: u32 = 256;

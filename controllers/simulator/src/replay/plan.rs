@@ -23,14 +23,14 @@ mod schedulers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::codec;
 use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 use stoa_manifests::dependency::{After, WorkKind};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{API_VERSION, AgentGroup};
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::ReplayError;
 use super::job::ReplayJob;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use stoa_manifests::duration::Span;
 use serde::Serialize;
+use stoa_manifests::duration::Span;
 
 use super::plan::SchedulerModel;
 

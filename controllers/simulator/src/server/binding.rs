@@ -1,5 +1,7 @@
 //! The server model's `binding` and `choice` subresources.
 
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_controllers::effect::WriteRejection;
 use stoa_controllers::model::{AGENT_FINALIZER, ObjectKey};
 use stoa_manifests::codec;
@@ -7,8 +9,6 @@ use stoa_manifests::kinds::{ChoiceRequest, RunTerms, Task, TaskSpec};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::ports::{self, TaskAllocation};
 use stoa_manifests::resources::Ranges;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::{ServerModel, invalid, merge_patch, rejection};
 

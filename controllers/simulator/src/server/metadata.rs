@@ -1,10 +1,10 @@
 //! The metadata that the server model reads, of objects of any kind.
 
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_controllers::effect::WriteRejection;
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::codec;
-use serde::Deserialize;
-use serde_json::Value;
 
 use super::rejection;
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
 use stoa_client::FailureStatus;
 use stoa_controllers::effect::WriteRejection;
 use stoa_controllers::model::{AGENT_FINALIZER, ObjectKey};
@@ -14,7 +15,6 @@ use stoa_manifests::kinds::{OfferSpec, Process, RunTerms, Task, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::resources::{Ranges, ResourceList, Resources};
 use stoa_manifests::{codec, ports};
-use serde_json::{Value, json};
 
 use super::{ServerModel, check_preconditions, invalid, key_of, rejection, waiting};
 

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::accept::{LaunchRefusal, LaunchReview, RefusalCause, ReviewedTask};
 use stoa_manifests::codec;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use super::ServerModel;
 

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 use stoa_controllers::effect::WriteRejection;
 use stoa_controllers::event::Event;
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
-use serde_json::Value;
 
 use super::invalid;
 

@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use stoa_manifests::kinds::{Maintenance, OfferSpec, OfferedReservation, OfferedVolume, VolumeSpec};
-use stoa_manifests::resources::Resources;
 use smol_str::format_smolstr;
+use stoa_manifests::kinds::{
+    Maintenance, OfferSpec, OfferedReservation, OfferedVolume, VolumeSpec,
+};
+use stoa_manifests::resources::Resources;
 
 use super::{OfferContext, OfferTracker};
 use crate::allocator::externals::{ExternalFrameworks, OfferRecipient};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
-use stoa_manifests::bundle::{Transaction, TransactionGuard, TransactionTarget};
 use serde_json::{Value, json};
+use stoa_manifests::bundle::{Transaction, TransactionGuard, TransactionTarget};
 
 use super::*;
 use crate::object_cache::RESOURCE_TYPES;

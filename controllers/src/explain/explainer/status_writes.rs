@@ -1,8 +1,8 @@
 //! Writes explanations to the status of pending tasks, within the write budget of one pass.
 
+use serde_json::json;
 use stoa_manifests::duration::Span;
 use stoa_manifests::explain::{Cause, Explanation};
-use serde_json::json;
 
 use super::{ExplainContext, Explainer, INITIAL_DELAY, STEPS_MAX};
 use crate::effect::{QueuedWrite, WriteTag};

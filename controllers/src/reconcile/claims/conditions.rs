@@ -1,9 +1,9 @@
 //! The conditions of a bound claim. Each is present only while it is true.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::kinds::VolumeStatus;
 use stoa_manifests::storage::{self, FILLING_UP};
-use serde_json::json;
 
 use super::CachedClaim;
 use crate::object_cache::{ObjectCache, object_ref};

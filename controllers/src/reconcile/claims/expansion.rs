@@ -1,10 +1,10 @@
 //! Expansion of a bound claim. Its request becomes the size of its Volume, and the size that the agent
 //! reports becomes the capacity of its PersistentVolume.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::resources::Milli;
 use stoa_manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
-use serde_json::json;
 
 use super::{CachedClaim, conditions};
 use crate::model::ObjectKey;

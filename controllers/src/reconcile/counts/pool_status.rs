@@ -1,9 +1,9 @@
 //! The status of a pool: its allocation and counts, and the sums that change with time.
 
+use serde_json::json;
 use stoa_manifests::condition;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::ResourcePoolStatus;
-use serde_json::json;
 
 use super::guaranteed::UnmetGuarantees;
 use super::{CountsReconciler, StatusTarget};

@@ -3,10 +3,10 @@
 //! An Agent that is only unreachable keeps it: its tasks may still be writing.
 
 use kube::ResourceExt;
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::csi::{self, ACTING_AGENT_ANNOTATION, UNSTAGE_FINALIZER};
 use stoa_manifests::storage::{self, VOLUME_NAMESPACE};
-use serde_json::json;
 
 use super::controller_agent;
 use crate::model::{CachedVolume, ObjectKey};

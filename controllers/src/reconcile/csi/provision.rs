@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::csi::{
     self, METADATA_PARAMETERS, PROVISIONER_ANNOTATIONS, PROVISIONING_ANNOTATION, RESERVED_PREFIX,
@@ -19,7 +20,6 @@ use stoa_manifests::kinds::{CsiVolumeSpec, VolumeObject, VolumeSpec};
 use stoa_manifests::storage::{
     self, PROVISIONED_BY_ANNOTATION, STORAGE, VOLUME_NAMESPACE, VOLUME_SIZE_MIN,
 };
-use serde_json::{Value, json};
 
 use super::{controller_agent, is_selected};
 use crate::model::{CachedAgent, CachedVolume, ObjectKey, RawObject};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::json;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
-use serde_json::json;
 
 use crate::model::ObjectName;
 use crate::object_cache::{ObjectCache, object_ref};

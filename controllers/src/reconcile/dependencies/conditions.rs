@@ -1,10 +1,10 @@
 //! Computes the conditions of a dependant, one for each parent.
 
+use serde_json::json;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::dependency::{Dependency, DependencyState, RequiredEnd};
 use stoa_manifests::explain::Explanation;
 use stoa_manifests::workload::blocking_cause;
-use serde_json::json;
 
 use super::work::{Work, WorkProgress};
 use crate::model::{CachedTask, Dependant, NextRunCause};

@@ -1,7 +1,7 @@
 //! Tests when drains start and end, and what happens to the tasks.
 
-use stoa_manifests::kinds::{self, Afterwards};
 use serde_json::{Value, json};
+use stoa_manifests::kinds::{self, Afterwards};
 
 use super::decision::{DrainBlocker, DrainDecision, decide};
 use super::transitions::{DrainTransition, next_transition};

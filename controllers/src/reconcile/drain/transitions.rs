@@ -3,10 +3,10 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Taint;
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::recovery::HoldScope;
 use stoa_manifests::kinds::{Afterwards, Drain, Maintenance};
-use serde_json::{Value, json};
 
 use super::taints;
 use crate::effect::EventRecord;

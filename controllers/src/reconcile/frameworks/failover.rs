@@ -5,12 +5,12 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::ops::Range;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::framework::ReleaseReason;
 use stoa_manifests::kinds::recovery::{HoldScope, RecoveryStatus};
-use serde_json::{Value, json};
 
 use super::schedulers::{HeldSchedulerLease, delete_lease};
 use super::servers::ServerLeases;

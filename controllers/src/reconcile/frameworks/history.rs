@@ -107,8 +107,8 @@ pub(super) fn displaced_frameworks(cache: &ObjectCache, namespace: &str) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::kinds;
     use serde_json::{Value, json};
+    use stoa_manifests::kinds;
 
     use super::*;
     use crate::model::Cacheable;

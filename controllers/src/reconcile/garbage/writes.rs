@@ -1,10 +1,10 @@
 //! Builds the garbage collector's write operations.
 
-use stoa_client::recorder::{EventReport, event_operation, event_source, object_reference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use serde_json::{Value, json};
+use stoa_client::recorder::{EventReport, event_operation, event_source, object_reference};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::wire::DELETING_CONTROLLER;
-use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectRef};
 use crate::recorder::COMPONENT;

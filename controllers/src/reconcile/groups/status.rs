@@ -11,13 +11,13 @@
 //! a member waits for an agent. Both change together with the member counts, so they add no write.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
+use serde_json::json;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::dependency::DependencyState;
 use stoa_manifests::kinds::TaskGroupStatus;
 use stoa_manifests::lifecycle::{
     RECONCILING, STALLED, TaskState, progress_condition, terminal_conditions,
 };
-use serde_json::json;
 
 use super::members::{MemberAction, MemberDiff, MemberPhase};
 use super::writes::record;

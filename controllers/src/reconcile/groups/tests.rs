@@ -1,9 +1,9 @@
 //! Tests the writes for groups with members in every state.
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::GroupMember;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use super::GroupReconciler;
 use crate::reconcile::tests::ReconcilerFixture;

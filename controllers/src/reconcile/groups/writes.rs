@@ -1,10 +1,10 @@
 //! Builds the writes that make a group's tasks match its spec.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::kinds::PodGang;
 use stoa_manifests::kinds::group::MEMBER_SUBRESOURCE;
 use stoa_manifests::kinds::{API_VERSION, MemberStatus};
-use serde_json::json;
 
 use super::members::{MemberAction, MemberDiff, MemberPhase};
 use crate::model::{CachedGroup, CachedTask, ObjectKey};

@@ -1,11 +1,11 @@
 //! The reasons for deferring the replacement of an unreachable agent's tasks. They are reported in
 //! the agent's `TasksReplaced` condition.
 
+use serde_json::json;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
 use stoa_manifests::kinds::recovery::OutageCause;
 use stoa_manifests::lifecycle::MOST_AGENTS_SILENT;
-use serde_json::json;
 
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;

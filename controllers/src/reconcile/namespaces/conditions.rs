@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Namespace;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::storage::CLAIM_FINALIZER;
-use serde_json::json;
 
 use crate::model::{
     AGENT_FINALIZER, NamespaceContents, PartialObject, RawObject, RemainingObjects,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::{PlannedAgent, ReservationStatus};
-use serde_json::json;
 
 use super::choice::ReservationChoice;
 use super::expiry::{EXPIRING, update_expiring_condition};

@@ -1,9 +1,9 @@
 //! Ends the time for which a task keeps off the agents on which it could not start. The other agents may
 //! have left since, or the host may have been repaired.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::duration::Span;
-use serde_json::json;
 
 use crate::model::CachedTask;
 use crate::time::UnixMillis;

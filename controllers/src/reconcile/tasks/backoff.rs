@@ -1,9 +1,9 @@
 //! Shortens a retry backoff that is longer than the task's spec allows. That happens if the backoff
 //! was set on a host whose clock was ahead, or if the spec has changed since.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::lifecycle::{self, TaskState};
-use serde_json::json;
 
 use crate::model::CachedTask;
 use crate::time::UnixMillis;

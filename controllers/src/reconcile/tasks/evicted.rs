@@ -1,9 +1,9 @@
 //! Sets the final status of evicted tasks that do not restart. The agent only knows that the run
 //! was stopped; the controllers know why.
 
+use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::json;
 
 use crate::model::CachedTask;
 use crate::txn;

@@ -1,9 +1,9 @@
 //! Finalises tasks that are not running on any agent: removes the agent finalizer from a deleted
 //! task, and marks a task that was killed while pending as `Killed`.
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::lifecycle::{self, TaskState};
-use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask};
 use crate::time::UnixMillis;

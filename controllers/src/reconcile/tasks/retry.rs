@@ -1,8 +1,8 @@
 //! Retries: requeues a task whose run has ended, if another attempt follows.
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::lifecycle::{self, AWAITS_OTHER_AGENT, SPEC_CHANGED, TaskState};
-use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask, StartOutcome};
 use crate::time::UnixMillis;

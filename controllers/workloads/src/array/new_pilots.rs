@@ -3,6 +3,7 @@
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::kinds::{API_VERSION, PilotSpec};
 use stoa_manifests::resources::Milli;
@@ -10,7 +11,6 @@ use stoa_manifests::stored_bytes::FULL_ANNOTATION;
 use stoa_manifests::workload::{
     INDEX_FAILURES_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL, PilotStartFailures,
 };
-use serde_json::{Value, json};
 
 use super::start_failures::blames_agents;
 use crate::cache::WorkloadCache;

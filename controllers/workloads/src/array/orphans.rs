@@ -1,8 +1,8 @@
 //! Releases the pilots that no array will record.
 
 use k8s_openapi::api::batch::v1::Job;
-use stoa_manifests::workload::is_array;
 use serde_json::json;
+use stoa_manifests::workload::is_array;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};

@@ -7,7 +7,9 @@
 use k8s_openapi::api::batch::v1::Job;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::dependency::{DependencyState, job_awaits_parents, job_conditions};
-use stoa_manifests::workload::{ArrayProgress, IndexParent, IndexParentState, IndexSet, blocking_cause};
+use stoa_manifests::workload::{
+    ArrayProgress, IndexParent, IndexParentState, IndexSet, blocking_cause,
+};
 
 use crate::cache::WorkloadCache;
 use crate::job::is_finished;

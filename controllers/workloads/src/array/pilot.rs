@@ -1,9 +1,9 @@
 //! `PilotDraft`: one pilot as the cache shows it, with the changes that a plan makes to it.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{PilotRange, PilotSpec, PilotStatus, RunningIndex};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::{INDEX_FAILURES_KEY, IndexSet};
-use serde_json::{Value, json};
 
 use crate::endpoint_task::{CachedPilot, EndpointTask};
 use crate::job::tracking::{is_tracked, tracking_patch};

@@ -7,12 +7,12 @@ mod trailing;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use serde_json::json;
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::{
     ArrayProgress, IndexSet, JobCancellation, PilotRangeRef, RERUN_INDEXES_ANNOTATION,
 };
-use serde_json::json;
 
 use super::census::TaskCensus;
 use super::new_pilots::full_quota;

@@ -2,11 +2,11 @@
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Container, Taint, Toleration};
+use serde_json::json;
 use stoa_manifests::accept::POOL_ANNOTATION;
 use stoa_manifests::kinds::gpu::GpuSelector;
 use stoa_manifests::resources::{GPUS, Milli, canonical};
 use stoa_manifests::selector::tolerates;
-use serde_json::json;
 
 use super::results::counts_disruptions;
 use crate::cache::WorkloadCache;

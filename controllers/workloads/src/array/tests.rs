@@ -6,10 +6,10 @@ mod pipeline;
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::stored_bytes::FULL_ANNOTATION;
-use serde_json::{Value, json};
 
 use super::{OrphanedPilotController, PilotTimeLimitController};
 use crate::controller::WriteFailure;

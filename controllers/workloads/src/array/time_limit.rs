@@ -1,9 +1,9 @@
 //! Passes the raised time limit of an array on to its pilots, whose running indexes are then extended.
 
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::json;
 use stoa_manifests::duration::Span;
 use stoa_manifests::workload::is_array;
-use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};

@@ -11,9 +11,9 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use serde::Deserialize;
 use stoa_manifests::duration::parse_go_duration;
 use stoa_manifests::resources::Milli;
-use serde::Deserialize;
 
 use super::ScalingProblem;
 use crate::cached_pod::CachedPod;

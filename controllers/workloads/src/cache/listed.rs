@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use stoa_client::list_decoder::{ListDecoder, VaryingField, decode_into};
 use kube::Resource;
+use stoa_client::list_decoder::{ListDecoder, VaryingField, decode_into};
 use stoa_manifests::codec;
 
 use super::{CachedObject, TypedObject};

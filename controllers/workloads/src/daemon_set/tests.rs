@@ -1,7 +1,7 @@
 //! Tests of the DaemonSet controller.
 
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::DaemonSetController;
 use super::placement::{self, DaemonFit};

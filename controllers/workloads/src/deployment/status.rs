@@ -1,11 +1,11 @@
 //! The status of a Deployment: the sums over its ReplicaSets, and its conditions.
 
-use stoa_health::{Health, PODS_HEALTHY};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{
     DeploymentCondition, DeploymentStatus, ReplicaSet, ReplicaSetStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use stoa_health::{Health, PODS_HEALTHY};
 
 use super::DeploymentSync;
 use crate::history::TemplateName;

@@ -1,8 +1,8 @@
 //! Tests of the Deployment controller.
 
 use jiff::SignedDuration;
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::DeploymentController;
 use super::annotations::REVISION;

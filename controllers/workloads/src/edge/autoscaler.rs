@@ -6,10 +6,6 @@ mod adapters;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::recorder::EventReport;
-use stoa_client::transaction::PATH;
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
 use futures::StreamExt;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
@@ -17,12 +13,16 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::core::GroupVersionKind;
+use serde::Deserialize;
+use serde_json::json;
+use stoa_client::Api;
+use stoa_client::recorder::EventReport;
+use stoa_client::transaction::PATH;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
 use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
 use stoa_manifests::names;
-use serde::Deserialize;
-use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use kube::Client;
 use stoa_client::list_decoder::utf8;
 use stoa_client::transaction::{WrittenObject, WrittenObjects, controller_path};
 use stoa_client::{
     Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome,
 };
-use futures::future::BoxFuture;
-use jiff::Timestamp;
-use kube::Client;
 use stoa_manifests::bundle::Transaction;
 use stoa_manifests::kinds::run_history::RunHistory;
 use tokio::sync::mpsc;
@@ -184,8 +184,10 @@ async fn submit(
 ) {
     let backoff = Backoff::exponential(20, 1_000);
     let outcome =
-        match stoa_client::submit_as::<WrittenObjects>(&client, &path, transaction, backoff, |_| true)
-            .await
+        match stoa_client::submit_as::<WrittenObjects>(&client, &path, transaction, backoff, |_| {
+            true
+        })
+        .await
         {
             TransactionOutcome::Applied(result) => Ok(result.into_vec()),
             TransactionOutcome::Rejected(status) => Err(status),

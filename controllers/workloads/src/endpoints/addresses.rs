@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort};
 use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::json;
 use stoa_manifests::kinds::Agent;
 use stoa_manifests::wire::{
     CLASS_ALIAS_ANNOTATION, SharedName, class_alias, ingress_class, is_builtin_ingress,
 };
-use serde_json::json;
 
 use super::selected::ready_address;
 use super::slices::SERVICE_LABEL;

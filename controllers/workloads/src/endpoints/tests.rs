@@ -1,7 +1,7 @@
 //! Tests of the endpoint controllers.
 
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::*;
 use crate::controller::WorkloadController;

@@ -6,8 +6,8 @@ mod gangs;
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
-use stoa_manifests::bundle::{TransactionGuard, TransactionVerb};
 use serde_json::{Value, json};
+use stoa_manifests::bundle::{TransactionGuard, TransactionVerb};
 
 use super::tracking::FINALIZER;
 use super::*;

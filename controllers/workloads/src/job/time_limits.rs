@@ -1,8 +1,8 @@
 //! Passes a Job's changed deadline on to its active Pods, whose runs are then extended.
 
 use k8s_openapi::api::batch::v1::Job;
-use stoa_manifests::kinds::PodSettings;
 use serde_json::{Value, json};
+use stoa_manifests::kinds::PodSettings;
 
 use super::new_pods::deadline_annotation;
 use super::progress::JobProgress;

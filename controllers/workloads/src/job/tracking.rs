@@ -1,8 +1,8 @@
 //! The tracking finalizer, and its removal from Pods that no Job will count.
 
 use k8s_openapi::api::batch::v1::Job;
-use stoa_manifests::bundle::{TransactionGuard, TransactionTarget};
 use serde_json::{Value, json};
+use stoa_manifests::bundle::{TransactionGuard, TransactionTarget};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;

@@ -1,7 +1,7 @@
 //! Tests of the ReplicaSet and ReplicationController controllers.
 
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::{ReplicaSetController, ReplicationManager};
 use crate::controller::BATCH_MAX;

@@ -1,14 +1,14 @@
 //! The condition `PodsHealthy`. The counts in a status cannot show a crash loop while its containers
 //! are up, or why a Pod is not ready.
 
-use stoa_health::{Health, PODS_HEALTHY};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use stoa_manifests::codec;
-use stoa_manifests::condition::{self, Condition};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use stoa_health::{Health, PODS_HEALTHY};
+use stoa_manifests::codec;
+use stoa_manifests::condition::{self, Condition};
 
 use crate::cached_pod::CachedPod;
 use crate::plan::WritePlan;

@@ -1,7 +1,7 @@
 //! A short notation for the Pods and plans in the table tests.
 
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
+use stoa_manifests::bundle::TransactionVerb;
 
 use crate::controller::{WorkloadController, WriteFailure};
 use crate::fixture::ControllerFixture;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use serde_json::json;
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::storage::STATEFUL_SET_ANNOTATION;
 use stoa_manifests::workload::claim_name;
-use serde_json::json;
 
 use super::StatefulSetSync;
 use crate::cached_pod::CachedPod;

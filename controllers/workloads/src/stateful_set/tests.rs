@@ -1,8 +1,8 @@
 //! Tests of the StatefulSet controller, and of the history that it shares with DaemonSets.
 
 use jiff::SignedDuration;
-use stoa_manifests::bundle::{TransactionGuard, TransactionVerb};
 use serde_json::{Value, json};
+use stoa_manifests::bundle::{TransactionGuard, TransactionVerb};
 
 use super::StatefulSetController;
 use crate::controller::BATCH_MAX;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
+use serde_json::{Value, json};
 use stoa_harness::measurement::to_f64;
 use stoa_harness::{TestResult, command};
-use serde_json::{Value, json};
 
 /// The runtime from which the target rate is derived.
 pub(super) const CRUN: &str = "crun";

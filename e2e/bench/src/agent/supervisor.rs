@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use stoa_harness::{TestError, TestResult, objects};
 use kube::api::DeleteParams;
 use kube::{Client, ResourceExt};
+use stoa_harness::{TestError, TestResult, objects};
 use stoa_manifests::lifecycle::TaskState;
 
 /// Timeout for the task to reach Running.

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_harness::TestResult;
 use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile};
 use stoa_harness::objects::NAMESPACE;
 use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::kinds::API_VERSION;
-use serde_json::{Value, json};
 
 use super::leader::{CycleResult, SimulatedLeader};
 use super::{BenchProgress, Options, fixtures};

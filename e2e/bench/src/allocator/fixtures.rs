@@ -1,8 +1,8 @@
 //! Object fixtures for the in-memory clusters.
 
+use serde_json::{Value, json};
 use stoa_harness::objects::NAMESPACE;
 use stoa_harness::{TestResult, error};
-use serde_json::{Value, json};
 
 use super::server::FakeApiServer;
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use stoa_controllers::core::{ControllerCore, CoreSettings, ScoreScope};
 use stoa_controllers::effect::{BatchId, Effect};
 use stoa_controllers::event::Event;
@@ -12,7 +13,6 @@ use stoa_harness::objects::NAMESPACE;
 use stoa_harness::{TestError, TestResult};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
-use rustix::time::{ClockId, clock_gettime};
 
 use super::server::{CREATION_TIMESTAMP, FakeApiServer};
 

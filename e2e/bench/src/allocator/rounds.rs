@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
+use kube::api::ListParams;
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
 use stoa_harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
 use stoa_harness::simulated_nodes::{SimulatedNodes, TaskReport};
 use stoa_harness::transaction::{operation, write_all};
 use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, error, objects};
-use jiff::Timestamp;
-use kube::api::ListParams;
-use kube::{Api, Client, Resource, ResourceExt};
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::kinds::{Agent, Task};
-use serde::de::DeserializeOwned;
 
 use super::audit::{AllocationAudit, parse_resources};
 use super::{BenchProgress, BindingRound, Options};

@@ -1,8 +1,8 @@
 //! Measures one response with the scores of all agents, for a scheduler beside a framework that holds all offers.
 
+use serde_json::json;
 use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
 use stoa_harness::{TestResult, error};
-use serde_json::json;
 
 use super::leader::SimulatedLeader;
 use super::{BenchProgress, Options, fixtures};

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::once_with;
 
+use kube::ResourceExt;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_controllers::effect::{BatchResponse, WriteRejection};
 use stoa_controllers::event::Event;
 use stoa_controllers::model::{AGENT_FINALIZER, ObjectKey};
 use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use stoa_harness::{TestError, TestResult, error};
-use kube::ResourceExt;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{Agent, Offer, OfferPhase, Task};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::audit::{AllocationAudit, parse_resources};
 

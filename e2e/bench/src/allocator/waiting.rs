@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use stoa_harness::measurement::{Measurement, PerfTarget, to_f64};
 use stoa_harness::{TestResult, error, process};
-use serde_json::Value;
 
 use super::leader::SimulatedLeader;
 use super::{BenchProgress, Options, fixtures};

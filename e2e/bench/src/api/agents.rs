@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use http::{Method, StatusCode};
 use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestError, TestResult, error, wait};
-use http::{Method, StatusCode};
 use tokio::task::JoinSet;
 
 use super::http2_client::{BenchConnection, BenchRequest, JSON, MERGE_PATCH, WatchLineCounter};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use http::StatusCode;
 use stoa_harness::measurement::to_f64;
 use stoa_harness::{TestError, TestResult, wait};
-use http::StatusCode;
 use tokio::task::JoinSet;
 
 use super::http2_client::{BenchConnection, WatchLineCounter};

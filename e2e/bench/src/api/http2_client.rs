@@ -17,12 +17,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_apiserver::pki::{CertSubject, ClusterCa};
 use bytes::Bytes;
-use stoa_harness::{TestResult, error};
 use http::{Method, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::ServerName;
+use stoa_apiserver::pki::{CertSubject, ClusterCa};
+use stoa_harness::{TestResult, error};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -54,7 +54,7 @@ impl BenchDialer {
         let pair = ca.issue(subject, &[], now_s)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.certificate().clone())?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use http::StatusCode;
 use stoa_apiserver::pki::{CertSubject, ClusterCa};
 use stoa_harness::process::{ProcessSpec, TestProcess};
 use stoa_harness::{TestResult, command, host, wait};
-use http::StatusCode;
 
 use super::http2_client::{self, BenchDialer, BenchRequest};
 use crate::etcd::EtcdCluster;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use rustls_pki_types::ServerName;
 use stoa_apiserver::pki::{self, CertSubject, ClusterCa};
 use stoa_harness::measurement::to_f64;
 use stoa_harness::{TestError, TestResult};
-use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;

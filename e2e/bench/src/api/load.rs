@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use http::StatusCode;
 use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestResult, wait};
-use http::StatusCode;
 use tokio::task::JoinSet;
 
 use super::http2_client::{BenchConnection, BenchRequest};

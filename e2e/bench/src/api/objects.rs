@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use http::{Method, StatusCode};
 use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestResult, error};
-use http::{Method, StatusCode};
 
 use super::http2_client::{BenchConnection, BenchRequest, JSON};
 use super::load::{self, ApiLoadResult, RequestFactory};

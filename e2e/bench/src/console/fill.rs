@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use kube::Client;
+use serde_json::json;
 use stoa_harness::simulated_nodes::{SimulatedNodes, TaskReport};
 use stoa_harness::transaction::{operation, write_all};
 use stoa_harness::{TestError, TestResult, connect, error, objects, wait};
-use kube::Client;
-use serde_json::json;
 
 /// Tasks per transaction.
 const BATCH: usize = 500;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use stoa_harness::{TestError, TestResult, error};
 use kube::Client;
 use kube::discovery::{ApiGroup, Discovery, Scope, verbs};
-use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use stoa_harness::{TestError, TestResult, error};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 
 /// The contents of `cases.yaml`.
 #[derive(Debug, Deserialize)]

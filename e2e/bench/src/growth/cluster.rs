@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use serde_json::json;
 use stoa_harness::cluster::READY_TIMEOUT;
 use stoa_harness::connect::write_json;
 use stoa_harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
 use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, wait};
 use stoa_manifests::bundle::{Transaction, TransactionOperation};
-use serde_json::json;
 
 use super::cases::{CreatableKinds, GrowthCase};
 use crate::usage::ThreadCpuTimes;

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::Measurement;
 use stoa_harness::measurement::{PerfTarget, to_f64};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::simulated_nodes::SimulatedNodes;
 use stoa_harness::transaction::{commit, operation};
 use stoa_harness::{TestCluster, TestResult, error, objects};
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::Options;
 

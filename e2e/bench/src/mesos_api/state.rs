@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::PostParams;
+use kube::{Api, Client};
+use serde_json::json;
 use stoa_harness::Measurement;
 use stoa_harness::measurement::{PerfTarget, milliseconds, percentile, to_f64};
 use stoa_harness::mesos::http::{self, RawHttpRequest};
 use stoa_harness::simulated_nodes::{SimulatedNodes, TaskReport, agent_name};
 use stoa_harness::transaction::{commit, operation};
 use stoa_harness::{TestCluster, TestResult, error, objects};
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::PostParams;
-use kube::{Api, Client};
-use serde_json::json;
 
 use super::{AGENT_CPUS, Options};
 

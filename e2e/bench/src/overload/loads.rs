@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_harness::{TestResult, error};
 use http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
+use stoa_harness::{TestResult, error};
 use stoa_manifests::value_budget::VALUES_MAX;
 
 use super::tenants::{BUSY, SECRETS, secret};

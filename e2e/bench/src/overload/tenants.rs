@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use stoa_harness::TestResult;
-use stoa_harness::connect::{self, write_json};
 use kube::Client;
 use rand::distr::{Alphanumeric, SampleString};
 use serde_json::{Value, json};
+use stoa_harness::TestResult;
+use stoa_harness::connect::{self, write_json};
 use tempfile::NamedTempFile;
 
 pub(super) const BUSY: &str = "/api/v1/namespaces/busy";

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_harness::process::{ProcessSpec, TestProcess};
-use stoa_harness::{TestResult, error, wait};
 use kube::{Client, Config};
 use serde_json::{Value, json};
+use stoa_harness::process::{ProcessSpec, TestProcess};
+use stoa_harness::{TestResult, error, wait};
 use tokio::process::Command;
 
 use super::work::{MEMORY_MIB, RunCost, Work};

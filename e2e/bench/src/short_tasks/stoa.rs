@@ -3,11 +3,11 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use stoa_mesos_types::wire::MesosWireFormat;
-use stoa_harness::mesos::scheduler::{self, TestScheduler};
-use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects};
 use serde_json::{Value, json};
 use stoa_framework::{Driver, FrameworkScheduler, Round};
+use stoa_harness::mesos::scheduler::{self, TestScheduler};
+use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects};
+use stoa_mesos_types::wire::MesosWireFormat;
 use tokio::process::Command;
 
 use super::work::{MEMORY_MIB, RunCost, Work};

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use stoa_harness::TestResult;
-use stoa_harness::measurement::{milliseconds, percentile};
 use rustix::fs::fdatasync;
 use rustix::io::pwrite;
+use stoa_harness::TestResult;
+use stoa_harness::measurement::{milliseconds, percentile};
 
 /// Latency of one raw durable write.
 #[derive(Clone, Copy, Debug)]

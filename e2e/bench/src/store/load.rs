@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use rand::rngs::StdRng;
+use rand::{Rng, RngExt};
 use stoa_harness::grpc::Consistency;
 use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestError, TestResult, wait};
-use rand::rngs::StdRng;
-use rand::{Rng, RngExt};
 use tokio::task::JoinSet;
 
 use crate::store::protocol::{MemberEndpoint, StoreBenchClient};

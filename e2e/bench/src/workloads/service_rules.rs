@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use kube::Client;
+use serde_json::{Value, json};
 use stoa_harness::connect::{self, write_json};
 use stoa_harness::measurement::{Measurement, PerfTarget, percentile};
 use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, wait};
-use kube::Client;
-use serde_json::{Value, json};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 

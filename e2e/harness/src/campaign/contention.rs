@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kube::{Api, Client};
-use stoa_manifests::kinds::agent::DRAINED;
-use stoa_manifests::kinds::{Agent, Reservation, Task};
-use stoa_manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use stoa_manifests::kinds::agent::DRAINED;
+use stoa_manifests::kinds::{Agent, Reservation, Task};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{RECOVERY_TIMEOUT, journal, read_lines};
 use crate::{ClusterConfig, TestCluster, TestResult, error, objects, wait};

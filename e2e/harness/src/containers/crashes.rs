@@ -15,11 +15,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
-use stoa_manifests::kinds::{Task, Volume};
-use stoa_manifests::lifecycle::TaskState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
+use stoa_manifests::kinds::{Task, Volume};
+use stoa_manifests::lifecycle::TaskState;
 use tokio::task::JoinSet;
 
 use super::Options;

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::Security;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use super::Options;
 use super::fixture::{ContainerFixture, TASK_TIMEOUT, bridge_network, task};

@@ -1,7 +1,7 @@
 //! The lives of volumes that a campaign runs.
 
-use stoa_manifests::csi::ACTING_AGENT_FIELD;
 use serde_json::{Value, json};
+use stoa_manifests::csi::ACTING_AGENT_FIELD;
 
 use super::CsiFault;
 use super::plugin::{DRIVER, TestPlugin, node_id};

@@ -1,12 +1,12 @@
 //! Fuzzes server-side apply with a live object, its field managers and an applied configuration.
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::body::{self, BodyMediaType, RawBody};
 use stoa_objects::managed::apply::Applier;
 use stoa_objects::managed::managers::{ManagedFields, ManagerWrite};
 use stoa_objects::managed::{fields, validate};
 use stoa_objects::object::{DEPTH_MAX, depth};
-use serde_json::Value;
 
 use super::decode::resource;
 use super::split_input;

@@ -1,13 +1,13 @@
 //! Fuzzes the CEL expressions of CRD validation rules and admission policies with arbitrary
 //! objects.
 
+use serde_json::{Value, json};
 use stoa_objects::registry::definition;
 use stoa_objects::user::User;
 use stoa_registry::admission::expression::{Declarations, ExpectedType, Expression};
 use stoa_registry::admission::inputs::{Inputs, RequestData};
 use stoa_registry::authorize::Authorizer;
 use stoa_registry::verbs::validation;
-use serde_json::{Value, json};
 
 use super::split_input;
 

@@ -3,13 +3,13 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use serde_json::Value;
 use stoa_objects::body::{self, BodyMediaType, ParsedBody, RawBody};
 use stoa_objects::object::{self, DEPTH_MAX, depth};
 use stoa_objects::params::FieldValidation;
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 use stoa_objects::served;
 use stoa_registry::verbs::validation;
-use serde_json::Value;
 
 /// Returns the resource registry of a new server.
 pub(super) fn registry() -> &'static ResourceRegistry {

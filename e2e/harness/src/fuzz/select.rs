@@ -1,9 +1,9 @@
 //! Fuzzes query parameters, selectors and continue tokens.
 
+use serde_json::json;
 use stoa_objects::params::Params;
 use stoa_objects::selector::Selector;
 use stoa_registry::read;
-use serde_json::json;
 
 use super::decode::resource;
 use super::split_input;

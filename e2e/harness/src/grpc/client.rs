@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use stoa_csi::message::CsiCall;
 use http::Uri;
 use http::uri::PathAndQuery;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use stoa_csi::message::CsiCall;
 use tokio::net::TcpStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;

@@ -2,8 +2,8 @@
 //! `kv.proto`.
 
 use bytes::Bytes;
-use stoa_csi::message::CsiCall;
 use prost::Message;
+use stoa_csi::message::CsiCall;
 use stoa_store::KvItem;
 
 #[derive(PartialEq, Message)]

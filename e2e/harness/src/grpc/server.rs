@@ -4,11 +4,11 @@
 use std::convert::Infallible;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use stoa_csi::message::CsiCall;
-use stoa_csi::{GrpcRequest, GrpcResponse, Status, unary};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use stoa_csi::message::CsiCall;
+use stoa_csi::{GrpcRequest, GrpcResponse, Status, unary};
 use stoa_store::{ReplicatedStore, Txn, TxnOp};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

@@ -4,9 +4,9 @@
 //! It is stricter than most clients. A chunk that is not exactly one RecordIO record is an error,
 //! because some real clients would lose events.
 
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 

@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::client::{MesosEndpoint, MesosEventStream};
 use super::http;

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use stoa_mesos_types::wire::MesosWireFormat;
 use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::client::{MesosEndpoint, MesosEventStream};
 use super::http::{RawHttpConnection, RawHttpResponse};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
-use stoa_manifests::kinds::{Framework, Task};
 use rustix::process::{Pid, Signal, kill_process};
+use stoa_manifests::kinds::{Framework, Task};
 
 use super::job::{ExternalJob, JobCommand};
 use crate::{TestError, TestResult, connect, error, host, members, objects, process, wait};

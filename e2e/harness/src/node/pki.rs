@@ -49,7 +49,7 @@ pub(crate) fn load(dir: &Path) -> TestResult<PeerTls> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from(read(CA)?))?;
     let roots = Arc::new(roots);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()?;

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use stoa_manifests::lifecycle::TaskState;
 use serde::Deserialize;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::watch::Versioned;
 

@@ -9,9 +9,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::ListParams;
 use kube::{Api, Client};
+use serde_json::json;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{Agent, AgentPhase};
-use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::watch::ResumingWatch;

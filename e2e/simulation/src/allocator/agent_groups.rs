@@ -1,9 +1,9 @@
 //! The scenario commands `agentgroup` and `provision`.
 
+use serde_json::{Value, json};
 use stoa_controllers::effect::WriteRejection;
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
-use serde_json::{Value, json};
 
 use super::fields::CommandFields;
 use super::placement_rules::taints;

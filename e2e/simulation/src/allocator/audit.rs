@@ -17,10 +17,10 @@ mod runs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value;
 use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{Milli, REVOCABLE_CPUS, Ranges, Resources};
-use serde_json::Value;
 use stoa_simulator::server::ModelBinding;
 
 pub(super) use fair::{fairness_violations, pending_bindings};

@@ -19,9 +19,9 @@ mod site;
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use stoa_controllers::event::Event;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 pub use self::site::SiteCounts;
 use self::site::{SimulatedGroup, SimulatedSite};

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
 use stoa_manifests::kinds::framework::RELEASE_ANNOTATION;
 use stoa_manifests::resources::ResourceList;
-use serde_json::{Value, json};
 
 use super::problem::ScenarioProblem;
 

@@ -1,9 +1,9 @@
 //! Simulates the writes that servers make for Mesos frameworks.
 
+use serde_json::json;
 use stoa_controllers::effect::WriteRejection;
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
-use serde_json::json;
 
 use super::server::ScenarioServer;
 

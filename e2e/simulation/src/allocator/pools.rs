@@ -1,7 +1,7 @@
 //! The scenario commands `pool`, `framework`, `namespace` and `volume`.
 
-use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
+use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
 
 use super::fields::{CommandFields, invalid_value, parse_number};
 use super::placement_rules::{labels, tolerations};

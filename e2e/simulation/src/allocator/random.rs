@@ -8,8 +8,8 @@
 //! `stoa-e2e allocation` runs these, and prints the seed of a failure. `cargo test` runs the first
 //! 6 seeds. The system tier continues up to 100, or runs `STOA_SEEDS=FROM..TO`.
 
-use stoa_manifests::lifecycle::TaskState;
 use serde_json::json;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::problem::{Error, ScenarioProblem};
 use super::rng::ScenarioRng;

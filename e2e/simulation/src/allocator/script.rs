@@ -51,13 +51,13 @@
 
 use std::str::FromStr;
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::object_cache::RESOURCE_TYPES;
 use stoa_controllers::txn;
 use stoa_manifests::kinds::AgentChoice;
 use stoa_manifests::kinds::agent::DISK_PRESSURE;
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use super::agent_groups::{ProvisionCommand, agent_group};
 use super::budget::budget;

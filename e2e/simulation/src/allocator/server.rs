@@ -4,6 +4,7 @@ mod verbs;
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_client::FailureStatus;
 use stoa_controllers::effect::{BatchResponse, WriteRejection};
 use stoa_controllers::event::Event;
@@ -11,7 +12,6 @@ use stoa_controllers::model::ObjectKey;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{AgentChoice, TaskSpec};
-use serde_json::{Value, json};
 pub(super) use stoa_simulator::server::key_of;
 pub(super) use stoa_simulator::server::offers::{parse_resources, state};
 use stoa_simulator::server::{ServerModel, WatchedObjects, offers};

@@ -5,15 +5,15 @@ mod commands;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use stoa_controllers::core::{ControllerCore, CoreSettings};
 use stoa_controllers::effect::{BatchId, Effect};
 use stoa_controllers::event::Event;
 use stoa_controllers::model::{NamespaceContents, ObjectKey, OwnerRef, PartialObject};
 use stoa_controllers::object_cache::RESOURCE_TYPES;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::wire::ServerOutage;
-use serde_json::Value;
 
 use super::audit::{ResourceClaim, audit, fairness_violations, pending_bindings};
 use super::problem::ScenarioProblem;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::Value;
+use stoa_controllers::model::ObjectKey;
 
 use super::server::{ScenarioServer, key_of, parse_resources, state};
 

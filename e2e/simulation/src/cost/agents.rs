@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use stoa_controllers::txn::{format_micro_time, format_time};
-use stoa_manifests::bundle::TransactionOperation;
-use stoa_manifests::lifecycle::TaskState;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use stoa_controllers::txn::{format_micro_time, format_time};
+use stoa_manifests::bundle::TransactionOperation;
+use stoa_manifests::lifecycle::TaskState;
 
 use crate::server::status_patch;
 

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use stoa_apiserver::{MemoryApiServer, MemoryReconcilers};
 use bytes::Bytes;
+use serde::Serialize;
+use stoa_apiserver::{MemoryApiServer, MemoryReconcilers};
 use stoa_client::transaction::{TransactionResponseBody, WrittenObject, WrittenObjects};
 use stoa_client::{FailureStatus, ListWatchUpdate};
 use stoa_controllers::core::{ControllerCore, CoreSettings};
@@ -16,7 +17,6 @@ use stoa_manifests::codec;
 use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
 use stoa_objects::user::{AGENTS, User};
 use stoa_objects::{keys, object};
-use serde::Serialize;
 use stoa_store::{KeyChange, KvItem};
 use stoa_workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 

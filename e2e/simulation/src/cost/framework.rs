@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{Offer, OfferPhase};
-use serde_json::{Value, json};
 
 use super::agents::SeenTask;
 use super::{BATCH, NAME};

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
 use stoa_agent::persistent::{
     PersistentBacking, PersistentDiskState, PersistentHealth, PersistentRecord, PersistentStep,
     next_step, observed_status, wait_reason,
 };
 use stoa_agent::task::RunId;
 use stoa_client::ListWatchUpdate;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::VolumeObject;
 use stoa_manifests::restore::volume_record;
-use serde_json::json;
 
 use super::{HostEvent, SimulatedHost};
 use crate::server::{StoredObject, operation, status_patch};

@@ -6,10 +6,10 @@
 //! With the webhook come a policy that refuses all Namespaces, and a dead aggregated server. No
 //! timeout exceeds 80 s.
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::agent::ZONE_LABEL;
 use stoa_manifests::storage::LOCAL_CLASS;
-use serde_json::{Value, json};
 
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};
 use crate::periodic::LOAD_MILLICORES;

@@ -12,8 +12,8 @@
 
 use std::ops::Range;
 
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::json;
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::OutageRun;
 use super::cluster::{RECONCILED_OBJECTS, SYSTEM_CLASS, group_task};

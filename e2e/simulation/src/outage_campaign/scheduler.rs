@@ -3,9 +3,9 @@
 //!
 //! It backs off as real schedulers do.
 
+use serde_json::{Value, json};
 use stoa_controllers::txn::format_micro_time;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
-use serde_json::{Value, json};
 
 use super::cluster::{POOL, create};
 use super::safety::SafetyChecker;

@@ -1,7 +1,7 @@
 //! Runs a few seeds, and breaks each promise on purpose to show that its check fails.
 
-use stoa_manifests::bundle::TransactionVerb;
 use serde_json::Value;
+use stoa_manifests::bundle::TransactionVerb;
 
 use super::*;
 use crate::server::operation;

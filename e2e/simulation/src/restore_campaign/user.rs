@@ -1,8 +1,8 @@
 //! The user: creates, changes and deletes workloads, and keeps their latest manifests.
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::storage::LOCAL_CLASS;
-use serde_json::{Value, json};
 
 use super::RestoredWorld;
 use crate::checks::{number, text};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
 use stoa_apiserver::MemoryRestoreWrite;
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::bundle::TransactionVerb;
-use serde_json::json;
 
 use super::{CommitChecker, SimulatedWorld};
 use crate::host::{ModelledUpload, UploadRequest};

@@ -1,7 +1,7 @@
 //! Which tasks of an accept the allocator refuses, and for which field.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 
 use crate::external_tasks::played;
 

@@ -1,7 +1,7 @@
 //! Specific races between the watch streams of different kinds.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::json;
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 /// Tests use the model if they are large, or need a write that the real verbs reject.

@@ -1,12 +1,12 @@
 //! The effects of spec changes: every row of `lifecycle::CHANGES` that the controllers implement,
 //! in each task state.
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::kinds::{TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{
     self, AGENT_STOPPED, CHANGES, Effect, SPEC_CHANGED, SpecChangeRule, TaskState,
 };
-use serde_json::{Value, json};
 use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 use crate::check;

@@ -1,9 +1,9 @@
 //! Property test over random event orders: the accounting stays correct, no agent is overcommitted,
 //! and once the faults stop, every task that can run does.
 
-use stoa_controllers::model::ObjectKey;
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, SimScenario, resources};
 
 /// A random action. It is paired with a number that selects its target.

@@ -1,7 +1,7 @@
 //! What consolidation may move, and how it moves replicas.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 fn play(sim: &mut ControllerSimulation, script: &str) {

@@ -1,7 +1,7 @@
 //! Where external frameworks get offers, and what their waiting tasks may do to others.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::json;
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;

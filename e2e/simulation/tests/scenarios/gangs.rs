@@ -1,7 +1,7 @@
 //! Scenarios for task groups.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::json;
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;

@@ -1,8 +1,8 @@
 //! Lost hosts, and the replacement of their tasks.
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::kinds::agent::UNREACHABLE_TAINT;
-use serde_json::{Value, json};
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;

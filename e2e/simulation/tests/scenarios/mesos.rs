@@ -1,8 +1,8 @@
 //! Scenarios for Mesos frameworks: multiple pools, accepting several offers at once, and
 //! termination.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::Value;
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;

@@ -5,11 +5,11 @@
 
 mod cell;
 
+use serde_json::{Value, json};
 use stoa_controllers::PlacementObstacle;
 use stoa_manifests::accept::RefusalCause::{
     self, AgentUnavailable, AgentUnsuitable, ClaimUnavailable, InsufficientResources,
 };
-use serde_json::{Value, json};
 
 use cell::LaunchWay::{self, Binding, Builtin, Choice, Mesos, NewTask, NodeName, PendingTask};
 

@@ -1,10 +1,10 @@
 //! Which finished Pods count towards the minimum of a PodGroup, in the queue and in an accept.
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn::format_micro_time;
 use stoa_manifests::accept::GangId;
 use stoa_manifests::kinds::Task;
-use serde_json::{Value, json};
 use stoa_simulation::allocator::ControllerSimulation;
 
 use crate::gang_topology::play;

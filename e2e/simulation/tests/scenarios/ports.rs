@@ -1,7 +1,7 @@
 //! Host ports: static and dynamic port requests.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 fn play(sim: &mut ControllerSimulation, script: &str) {

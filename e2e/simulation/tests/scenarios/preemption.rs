@@ -1,9 +1,9 @@
 //! Preemption: which tasks are evicted, and what happens to victim and preemptor.
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::kinds::PREEMPTION_COST_ANNOTATION;
 use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED};
-use serde_json::{Value, json};
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 /// A cluster whose agents start and stop tasks when the test says so.

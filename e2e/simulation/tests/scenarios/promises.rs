@@ -101,7 +101,8 @@ fn promises_about_offers_hold() {
 #[test]
 #[ignore = "system tier: large input"]
 fn promises_about_offers_hold_on_more_seeds() {
-    let seeds = std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
+    let seeds =
+        std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
     check_cases(
         PromiseCase::of_offers,
         seeds.unwrap_or(QUICK_OFFER_SEEDS..600),
@@ -164,7 +165,8 @@ fn built_in_tasks_leave_the_offers_of_a_decliner_to_an_earlier_library_scheduler
 #[test]
 #[ignore = "system tier: large input"]
 fn promises_to_schedulers_hold_on_more_seeds() {
-    let seeds = std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
+    let seeds =
+        std::env::var("STOA_SEEDS").map(|text| stoa_simulation::parse_seeds(&text).unwrap());
     check_cases(
         PromiseCase::of_schedulers,
         seeds.unwrap_or(QUICK_SCHEDULER_SEEDS..72),

@@ -1,8 +1,8 @@
 //! The rules of `docs/reference/scheduling.md`, in situations that users of other schedulers have
 //! reported.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::json;
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;

@@ -1,7 +1,7 @@
 //! The lifetime of a task after its end, and what outlasts it.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::json;
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, SimScenario};
 
 use crate::run;

@@ -1,8 +1,8 @@
 //! Reservations that belong to one task, and tasks that name or refuse a reservation.
 
+use serde_json::{Value, json};
 use stoa_controllers::core::ScoreScope;
 use stoa_controllers::model::ObjectKey;
-use serde_json::{Value, json};
 use stoa_simulation::allocator::ControllerSimulation;
 
 use crate::check;

@@ -1,8 +1,8 @@
 //! A `maxRunning` or a ResourceQuota makes a Mesos framework wait: it gets no offers, and what it has launched
 //! beyond the limit starts later.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 /// The Mesos framework `m` in the pool `p`, on the real verbs.

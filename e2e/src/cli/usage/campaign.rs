@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
-use stoa_harness::{TestError, TestResult};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use stoa_harness::{TestError, TestResult};
 use stoa_usage_history::{INTERVAL_S, Options, UsageKind, UsageWorker, directory_bytes};
 
 use super::{DAY_S, POOLS, START_S, SyntheticCluster, query};

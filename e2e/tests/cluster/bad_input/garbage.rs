@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use stoa_harness::{TestCluster, TestResult, connect};
 use kube::Client;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
+use stoa_harness::{TestCluster, TestResult, connect};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

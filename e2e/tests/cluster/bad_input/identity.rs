@@ -1,7 +1,7 @@
 //! Clients with an expired certificate, one from another CA, or none at all.
 
-use stoa_harness::{TestCluster, TestResult, certificates, connect};
 use kube::Client;
+use stoa_harness::{TestCluster, TestResult, certificates, connect};
 
 const TASKS: &str = "/apis/stoa.dev/v1/tasks";
 

@@ -1,8 +1,8 @@
 //! Invalid requests, one per table row, with the expected status code and message.
 
-use stoa_harness::{TestResult, connect, error, objects};
 use kube::Client;
 use serde_json::{Value, json};
+use stoa_harness::{TestResult, connect, error, objects};
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 const TASK: &str = "/apis/stoa.dev/v1/namespaces/default/tasks/waits";

@@ -1,9 +1,9 @@
 //! The two claims of a StatefulSet's Pod lose their host, and are imported on the other one.
 
-use stoa_harness::cluster::TestCluster;
-use stoa_harness::{TestResult, connect, error, wait};
 use kube::Client;
 use serde_json::{Value, json};
+use stoa_harness::cluster::TestCluster;
+use stoa_harness::{TestResult, connect, error, wait};
 
 use super::{CLAIMS, PODS, TIMEOUT, has_condition, stoa, wait_for};
 

@@ -4,13 +4,13 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, CustomResourceExt, ResourceExt};
-use stoa_manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, TaskGroup};
-use stoa_manifests::lifecycle::TaskState;
 use serde_json::json;
 use stoa_framework::{Driver, DriverError, FrameworkScheduler, Round};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use stoa_manifests::kinds::{Framework, PREEMPTION_COST_ANNOTATION, TaskGroup};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::apply;
 

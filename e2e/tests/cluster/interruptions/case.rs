@@ -185,7 +185,10 @@ impl InterruptionCase {
             LaunchMethod::Group => format!("taskgroup/{}", self.name),
             LaunchMethod::Array | LaunchMethod::Job => format!("job/{}", self.name),
             LaunchMethod::Mesos | LaunchMethod::MesosGroup => {
-                format!("task/{}", stoa_mesos_types::names::task("mesos", &self.name))
+                format!(
+                    "task/{}",
+                    stoa_mesos_types::names::task("mesos", &self.name)
+                )
             }
         }
     }

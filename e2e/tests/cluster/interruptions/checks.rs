@@ -1,12 +1,12 @@
 //! Checks each case wherever a user sees its result.
 
+use kube::Api;
+use serde::Deserialize;
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{TestCluster, TestError, TestResult, error, wait};
-use kube::Api;
 use stoa_manifests::dependency::DependencyState;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::TaskState;
-use serde::Deserialize;
 
 use super::TIMEOUT;
 use super::case::{InterruptionCase, LaunchMethod, SignalReaction};

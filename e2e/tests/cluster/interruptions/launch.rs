@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::process::Stdio;
 
+use serde_json::{Value, json};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{TestCluster, TestResult, connect, host};
 use stoa_mesos_types::wire::MesosWireFormat;
-use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::TASKS;

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use stoa_controllers::evict::EvictionCause;
-use stoa_harness::{TestCluster, TestResult, connect, error, process, wait};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+use stoa_controllers::evict::EvictionCause;
+use stoa_harness::{TestCluster, TestResult, connect, error, process, wait};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_runtime::StopReason;
 use stoa_runtime::edge::files::run::RunDir;
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::json;
 
 use super::case::{InterruptionCase, SignalReaction};
 use super::{TASKS, TIMEOUT, checks};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use serde_json::json;
 use stoa_harness::{TestResult, connect, error, wait};
 use stoa_manifests::wire::KUBELET_PAGES;
-use serde_json::json;
 
 use super::tenant::{IsolationTenant, create};
 use super::transport::{IsolationClient, IsolationRequest};

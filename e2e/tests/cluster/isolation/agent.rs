@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_harness::mesos::http::{RawHttpRequest, round_trip};
 use stoa_harness::{TestResult, connect, error, wait};
-use serde_json::{Value, json};
 
 use super::mesos::{call, send, with_credentials};
 use super::tenant::{IsolationTenant, create};

@@ -1,10 +1,10 @@
 //! A tenant can neither see nor change an AgentGroup, a Throttle or the RecoveryState. It gets neither
 //! the token of a group's agent, nor the load and size of other tenants.
 
+use serde_json::{Value, json};
 use stoa_harness::{TestResult, error};
 use stoa_manifests::client_load::ServerLoadList;
 use stoa_manifests::stored_bytes::StoredBytesList;
-use serde_json::{Value, json};
 
 use super::tenant::create;
 use super::transport::{IsolationClient, IsolationRequest};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_client::transaction::AVOID_SLOW_WEBHOOKS;
 use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+use stoa_client::transaction::AVOID_SLOW_WEBHOOKS;
 use stoa_harness::{TestResult, connect, error, wait};
 use stoa_objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
-use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{A, B, MARKER, MARKER_OF_B, check_no_marker};

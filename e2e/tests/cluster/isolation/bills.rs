@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use stoa_harness::{TestResult, connect, error, wait};
 use kube::Client;
+use stoa_harness::{TestResult, connect, error, wait};
 use stoa_usage_history::UsageHistory;
 
 use super::transport::{IsolationClient, IsolationRequest};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_harness::{TestResult, connect, error, wait};
 use stoa_manifests::csi::SELECTED_NODE_ANNOTATION;
 use stoa_manifests::storage::RESTORED_FROM_ANNOTATION;
-use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{A, B};

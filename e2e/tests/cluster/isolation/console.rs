@@ -1,8 +1,8 @@
 //! What the console's terminal, search, schedule, file browser and list of images request, with
 //! B's session.
 
-use stoa_harness::{TestResult, connect, error};
 use serde_json::{Value, json};
+use stoa_harness::{TestResult, connect, error};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{A, B, MARKER_OF_B, check_no_marker};

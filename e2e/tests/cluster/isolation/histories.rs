@@ -1,8 +1,8 @@
 //! The logs and files of rows: a RunHistory of B does not lead to a run of A, even if it names that run.
 
-use stoa_harness::{TestResult, connect, error};
 use kube::Client;
 use serde_json::json;
+use stoa_harness::{TestResult, connect, error};
 
 use super::tenant::create;
 use super::transport::{IsolationClient, IsolationRequest};

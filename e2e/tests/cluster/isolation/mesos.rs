@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
 use stoa_harness::mesos::http::{self, RawHttpConnection, RawHttpRequest};
 use stoa_harness::{TestResult, error};
-use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::tenant::IsolationTenant;

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use stoa_harness::{TestCluster, TestResult, connect, error, wait};
 use serde_json::{Value, json};
+use stoa_harness::{TestCluster, TestResult, connect, error, wait};
 use tokio::net::UdpSocket;
 
 use super::transport::{IsolationClient, IsolationRequest};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use stoa_harness::{TestResult, connect, error, wait};
 use serde_json::json;
+use stoa_harness::{TestResult, connect, error, wait};
 
 use super::api::REPRESENTATIONS;
 use super::tenant::create;

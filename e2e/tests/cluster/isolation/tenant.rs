@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use stoa_harness::{TestResult, connect, error, wait};
 use kube::Client;
 use serde_json::{Value, json};
+use stoa_harness::{TestResult, connect, error, wait};
 
 use super::api::Resource;
 use super::workloads;

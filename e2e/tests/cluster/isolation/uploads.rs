@@ -1,8 +1,8 @@
 //! Sent files and items. B knows their names and hashes, and gets neither A's nor a colleague's files.
 
+use serde_json::json;
 use stoa_harness::{TestResult, error};
 use stoa_manifests::kinds::upload::Upload;
-use serde_json::json;
 
 use super::tenant::create;
 use super::transport::{IsolationClient, IsolationRequest};

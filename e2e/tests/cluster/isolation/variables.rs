@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use stoa_harness::{TestResult, connect, error, wait};
 use serde_json::{Value, json};
+use stoa_harness::{TestResult, connect, error, wait};
 
 use super::tenant::create;
 use super::transport::{IsolationClient, IsolationRequest};

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use stoa_harness::{TestResult, error, host};
 use serde::Deserialize;
+use stoa_harness::{TestResult, error, host};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStderr, Command};
 use tokio::time::timeout;
@@ -104,5 +104,7 @@ async fn next_step(log: &mut Lines<BufReader<ChildStderr>>) -> TestResult<u32> {
         }
         last = line;
     }
-    Err(stoa_harness::TestError::new(format!("it has exited: {last}")))
+    Err(stoa_harness::TestError::new(format!(
+        "it has exited: {last}"
+    )))
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use stoa_harness::{TestError, TestResult, error, wait};
 use k8s_openapi::api::core::v1::Event as CoreEvent;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::controller::Action;
@@ -13,6 +12,7 @@ use kube::runtime::wait::{await_condition, conditions};
 use kube::runtime::{Controller, WatchStreamExt, reflector, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::json;
+use stoa_harness::{TestError, TestResult, error, wait};
 
 use super::{Ship, ShipSpec, TIMEOUT};
 

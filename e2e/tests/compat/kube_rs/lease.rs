@@ -1,12 +1,12 @@
 //! Leader election as client libraries do it: the candidate that updates the Lease at its current
 //! resourceVersion leads.
 
-use stoa_harness::{TestResult, error};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client, ResourceExt};
+use stoa_harness::{TestResult, error};
 
 const NAME: &str = "admiral";
 

@@ -1,11 +1,11 @@
 //! Tests server-side apply through kube-rs: several field managers, conflicts, and removal of
 //! unowned fields.
 
-use stoa_harness::TestResult;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
+use stoa_harness::TestResult;
 
 use super::Ship;
 

@@ -7,13 +7,13 @@
 //! STOA_APPLY_CASES=200 cargo test --workspace --test compat kubectl::apply    # 8 by default
 //! ```
 
-use stoa_harness::prerequisite::Prerequisite;
-use stoa_harness::{TestCluster, TestResult};
 use libtest_mimic::Trial;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use stoa_harness::prerequisite::Prerequisite;
+use stoa_harness::{TestCluster, TestResult};
 
 use super::runner::KubectlRunner;
 

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects};
 use serde_json::json;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, command, error, host, objects};
 
 use super::{PACKAGE, apply, framework, start, wait_for};
 

@@ -1,7 +1,7 @@
 //! The example `replicated_store`.
 
-use stoa_harness::{ClusterConfig, TestCluster, TestResult, objects};
 use serde_json::json;
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, objects};
 
 use super::{apply, example, framework, start, wait_for};
 

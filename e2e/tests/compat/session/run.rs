@@ -4,10 +4,10 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stoa_harness::command::{self, CommandOutput};
-use stoa_harness::{TestCluster, TestResult, host, wait};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ObjectMeta, PostParams};
+use stoa_harness::command::{self, CommandOutput};
+use stoa_harness::{TestCluster, TestResult, host, wait};
 
 use super::parse::{SessionFile, SessionStep};
 use super::{SessionTools, lines};

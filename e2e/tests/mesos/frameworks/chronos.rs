@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::TestResult;
 use stoa_harness::mesos::scheduler::TestScheduler;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::messages::{environment, is_free, scalar, with};
 

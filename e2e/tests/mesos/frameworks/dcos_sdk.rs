@@ -1,10 +1,10 @@
 //! A stateful service of the DC/OS SDK, such as Cassandra. The messages follow its `PodInfoBuilder`,
 //! `ResourceBuilder` and offer recommendations.
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::TestResult;
 use stoa_harness::mesos::scheduler::TestScheduler;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::messages::{
     capabilities, environment, first_port, health_check, ip_address, is_free, kill, labels,

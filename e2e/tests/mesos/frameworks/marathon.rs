@@ -1,10 +1,10 @@
 //! Marathon's apps, pods and resident apps. The messages follow its `TaskBuilder`,
 //! `TaskGroupBuilder` and `OfferOperationFactory`.
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::TestResult;
 use stoa_harness::mesos::scheduler::TestScheduler;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::messages::{
     capabilities, environment, expect_page, first_port, health_check, ip_address, is_free, kill,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use stoa_harness::mesos::http::{self, RawHttpRequest};
 use stoa_harness::mesos::scheduler::{self, TestScheduler};
 use stoa_harness::{TestResult, error, wait};
-use serde_json::{Value, json};
 
 pub(super) fn scalar(name: &str, value: f64) -> Value {
     json!({"name": name, "type": "SCALAR", "scalar": {"value": value}})

@@ -1,10 +1,10 @@
 //! Singularity's workers and services. The messages follow its `SingularityMesosTaskBuilder` and
 //! `SingularityMesosSchedulerClient`.
 
-use stoa_mesos_types::wire::MesosWireFormat;
+use serde_json::{Value, json};
 use stoa_harness::TestResult;
 use stoa_harness::mesos::scheduler::TestScheduler;
-use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 
 use super::messages::{
     environment, expect_page, first_port, is_free, kill, port, scalar, update_where,

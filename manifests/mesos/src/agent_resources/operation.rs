@@ -1,8 +1,8 @@
 //! Applies RESERVE, UNRESERVE, CREATE, DESTROY, GROW_VOLUME and SHRINK_VOLUME.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::VolumeSpec;
 use stoa_manifests::resources::{DISK, Milli, Resources};
-use serde_json::{Value, json};
 
 use super::{AgentResources, VolumePart, describe, mount_point};
 use crate::resource::{MesosResource, ReservationStack, ResourceFormat};

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::kinds::{API_VERSION, Reservation, VolumeSpec};
 use stoa_manifests::resources::{Milli, Resources};
-use serde_json::{Value, json};
 
 use super::sum;
 use crate::resource::ReservationStack;

@@ -1,9 +1,9 @@
 //! Converts `linux_info`, `rlimit_info` and `tty_info`.
 
 use k8s_openapi::api::core::v1::{Capabilities, SeccompProfile};
-use stoa_manifests::kinds::{MesosRlimit, MesosRlimitResource};
 use serde::Deserialize;
 use serde_json::Value;
+use stoa_manifests::kinds::{MesosRlimit, MesosRlimitResource};
 
 use super::{SpecDraft, TaskInfoError, non_empty};
 use crate::message::{ContainerInfo, LinuxInfo, RlimitInfo, SeccompInfo};

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, HostPathVolumeSource, KeyToPath, SecretVolumeSource, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use sha2::{Digest, Sha256};
 use stoa_manifests::kinds::{SandboxVolume, Volume};
 use stoa_manifests::names::dns_subdomain;
-use sha2::{Digest, Sha256};
 
 use super::{SpecDraft, TaskInfoError, non_empty};
 use crate::message::{ContainerVolume, SecretInfo, VolumeSourceInfo};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::kinds::FrameworkSpec;
 use serde_json::Value;
+use stoa_manifests::kinds::FrameworkSpec;
 
 use super::field::{MesosId, messages};
 use super::task::MesosLabels;

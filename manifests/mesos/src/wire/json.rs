@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-use stoa_proto_codec::error::{ProtoDecodeError, ProtoErrorPath};
-use stoa_proto_codec::read::{DecodedMessage, double_to_json};
-use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};
+use stoa_proto_codec::error::{ProtoDecodeError, ProtoErrorPath};
+use stoa_proto_codec::read::{DecodedMessage, double_to_json};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 
 use super::{DEPTH_MAX, MAP_VALUES, TOO_MANY_VALUES, octets, table};
 

@@ -1,7 +1,7 @@
 //! Large calls fit the budget of values.
 
-use stoa_manifests::value_budget::count_json;
 use serde_json::json;
+use stoa_manifests::value_budget::count_json;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Reports the required fields that are missing from a message.
 
-use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::{Map, Value};
+use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 
 use super::{MalformedMesosMessage, table};
 

@@ -1,9 +1,9 @@
 //! Encodes a protobuf message. Fields are written in order of their numbers, as other protobuf
 //! encoders do.
 
+use serde_json::{Map, Value};
 use stoa_proto_codec::cursor::{WIRE_TYPE_BITS, WIRE_TYPE_I64, WIRE_TYPE_LEN, WIRE_TYPE_VARINT};
 use stoa_proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
-use serde_json::{Map, Value};
 
 use super::{octets, table};
 

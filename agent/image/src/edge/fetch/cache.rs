@@ -102,7 +102,10 @@ impl FetchCache {
         };
         *last_fetch = Some(LastFetch {
             at: Instant::now(),
-            error: file.as_ref().err().map(|error| stoa_client::error_chain(error)),
+            error: file
+                .as_ref()
+                .err()
+                .map(|error| stoa_client::error_chain(error)),
         });
         file
     }

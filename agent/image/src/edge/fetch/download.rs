@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::edge::outgoing::{
-    FailedResponse, OutgoingClient, OutgoingError, REDIRECTS_MAX, ServerTrust,
-};
-use stoa_client::edge::task_mark::AGENT_VIA;
-use stoa_client::error_chain;
 use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
 use http::{Request, Response, request};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use rustls_pki_types::CertificateDer;
+use stoa_client::edge::outgoing::{
+    FailedResponse, OutgoingClient, OutgoingError, REDIRECTS_MAX, ServerTrust,
+};
+use stoa_client::edge::task_mark::AGENT_VIA;
+use stoa_client::error_chain;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 

@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use stoa_client::error_chain;
 use futures::{StreamExt, stream};
 use rustix::fs::{Mode, fchmod};
+use stoa_client::error_chain;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;

@@ -11,13 +11,13 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use stoa_runtime::edge::kernel;
-use stoa_runtime::edge::kernel::id_map::file_owner;
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, fchmod, linkat,
     mkdirat, open, openat, renameat, statat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
+use stoa_runtime::edge::kernel;
+use stoa_runtime::edge::kernel::id_map::file_owner;
 
 use crate::fetch::sandbox_path::SandboxPath;
 

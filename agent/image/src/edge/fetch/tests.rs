@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::Uri;
 use stoa_runtime::RunSpec;
 use stoa_runtime::edge::files::run::RunClaim;
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 

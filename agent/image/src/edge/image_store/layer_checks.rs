@@ -12,8 +12,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use stoa_runtime::edge::files::remove_if_present;
 use serde::{Deserialize, Serialize};
+use stoa_runtime::edge::files::remove_if_present;
 use tracing::warn;
 
 use crate::digest::Digest;

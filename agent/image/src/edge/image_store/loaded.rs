@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
+use rustix::fs::syncfs;
 use stoa_manifests::codec;
 use stoa_runtime::edge::files::sync_dir;
-use rustix::fs::syncfs;
 use tracing::info;
 
 use super::ImageStore;

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use stoa_runtime::disk_space::DiskThreshold;
 use rustix::fs::getxattr;
 use rustix::process::{getegid, geteuid};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use stoa_runtime::disk_space::DiskThreshold;
 use tar::{Builder, EntryType, Header};
 
 use super::super::layer_dir::inherit_dir_attributes;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use futures::stream;
+use rustix::process::{getegid, geteuid};
 use stoa_manifests::kinds::upload::UploadChunk;
 use stoa_runtime::RunSpec;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use rustix::process::{getegid, geteuid};
 use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;
 

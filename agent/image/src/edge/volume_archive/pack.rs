@@ -11,9 +11,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use stoa_runtime::edge::files::data_extents;
 use rustix::fs::{Dir, Mode, OFlags, fgetxattr, flistxattr, openat, readlinkat};
 use rustix::io::Errno;
+use stoa_runtime::edge::files::data_extents;
 use tar::EntryType;
 
 use super::header::{PaxHeader, padding};

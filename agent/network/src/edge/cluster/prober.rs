@@ -8,8 +8,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use stoa_client::{Api, Reflector};
 use k8s_openapi::api::coordination::v1::Lease;
+use stoa_client::{Api, Reflector};
 use stoa_manifests::kinds::agent::LEASE_NAMESPACE;
 use stoa_runtime::Bandwidth;
 use stoa_runtime::host_problem::HostProblem;

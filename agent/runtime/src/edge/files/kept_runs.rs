@@ -15,8 +15,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use stoa_manifests::wire::HistoryHead;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::wire::HistoryHead;
 use tracing::warn;
 
 use super::data_dir::{AgentDataDir, remove_tree};

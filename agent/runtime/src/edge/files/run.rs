@@ -33,11 +33,11 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use stoa_manifests::kinds::RemovedFiles;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::kinds::RemovedFiles;
 
 use self::names::{
     CLAIM, ENTERED, EXIT, KILL, PID, PLANS, PREPARED, PROBES, REMOVALS, REPORTED, SPEC,

@@ -16,7 +16,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use stoa_manifests::kinds::namespace_uid::{NamespaceIdentity, UID_ANNOTATION, UID_RULE, is_assignable};
+use stoa_manifests::kinds::namespace_uid::{
+    NamespaceIdentity, UID_ANNOTATION, UID_RULE, is_assignable,
+};
 
 use super::{remove_if_present, sync_dir};
 use crate::edge::kernel::host::NAMESPACE_USER_IDS;

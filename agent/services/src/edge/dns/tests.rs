@@ -1,10 +1,10 @@
 //! Tests of the DNS server over sockets.
 
-use stoa_client::recorder::object_reference;
 use domain::base::iana::Rcode;
 use domain::base::{Message, MessageBuilder};
 use domain::rdata::A;
 use serde_json::json;
+use stoa_client::recorder::object_reference;
 use tokio::net::UdpSocket;
 
 use super::upstream::exchange;

@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use http::header::{HOST, REFERER, USER_AGENT};
 use http::{Request, StatusCode};
+use serde::Serialize;
 use stoa_log_throttle::LogThrottle;
 use stoa_runtime::edge::kernel::clock;
-use serde::Serialize;
 use tracing::warn;
 
 use super::forward::RequestProgress;

@@ -3,14 +3,14 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use stoa_client::edge::dialler::DialledStream;
-use stoa_client::edge::outgoing::ServerTrust;
 use http::request::Parts;
 use http::{Request, response};
 use http_body_util::{BodyExt, Either, Full, Limited};
-use stoa_manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use stoa_client::edge::dialler::DialledStream;
+use stoa_client::edge::outgoing::ServerTrust;
+use stoa_manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
 use tokio_rustls::TlsConnector;
 
 use super::backend::{BackendConnection, ResponseBody};

@@ -11,12 +11,12 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use stoa_client::edge::dialler::{DialledStream, Http1Driver};
 use http::{Request, Response};
 use http_body_util::{Either, Full, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use stoa_client::edge::dialler::{DialledStream, Http1Driver};
 
 use super::access_log::PendingEntry;
 use super::pool::EndpointConnections;

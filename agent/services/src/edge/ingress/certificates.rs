@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use stoa_manifests::wire::ConfigData;
 use rustls::ServerConfig;
-use rustls::crypto::ring::{default_provider, sign};
+use rustls::crypto::aws_lc_rs::{default_provider, sign};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use stoa_manifests::wire::ConfigData;
 
 use super::IngressContext;
 use crate::edge::ambient::lock;

@@ -5,9 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, StatusCode};
-use stoa_manifests::ingress::ClientCertificateAuth;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
 };
@@ -17,6 +16,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
+use stoa_manifests::ingress::ClientCertificateAuth;
 use x509_parser::parse_x509_certificate;
 
 use super::connection::IngressConnection;

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use stoa_client::recorder::EventReport;
 use http::StatusCode;
+use stoa_client::recorder::EventReport;
 
 use super::IngressContext;
 use crate::edge::ambient::{lock, now};

@@ -4,13 +4,13 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use stoa_client::edge::dialler::DialledStream;
-use stoa_client::reflector::{Reflector, WatchedKey};
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
+use serde::{Deserialize, Serialize};
+use stoa_client::edge::dialler::DialledStream;
+use stoa_client::reflector::{Reflector, WatchedKey};
 use stoa_manifests::ingress::BackendProtocol;
 use stoa_manifests::kinds::pod_network::PodNetwork;
-use serde::{Deserialize, Serialize};
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
-use stoa_manifests::wire::ConfigData;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::wire::ConfigData;
 
 use super::IngressContext;
 use super::restrictions::SavedRestrictions;

@@ -5,15 +5,15 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa_client::reflector::WatchedKey;
 use http::Request;
 use http::header::CONTENT_TYPE;
+use rustls::sign::CertifiedKey;
+use stoa_client::reflector::WatchedKey;
 use stoa_log_throttle::LogThrottle;
 use stoa_manifests::wire::{
     ConfigData, INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse,
 };
-use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::warn;

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::edge::dialler::{DialledStream, unverified_tls};
 use http::header::{HOST, TE, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, Either, Full, LengthLimitError};
 use hyper::body::{Body, Incoming};
-use stoa_manifests::ingress::{BackendProtocol, IngressSettings};
 use rustls::pki_types::ServerName;
+use stoa_client::edge::dialler::{DialledStream, unverified_tls};
+use stoa_manifests::ingress::{BackendProtocol, IngressSettings};
 use tokio::time::timeout;
 
 use super::backend::{BackendConnection, BackendExchange, RequestBody, SendResult};

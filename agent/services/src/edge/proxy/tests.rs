@@ -5,8 +5,8 @@ use std::net::SocketAddrV4;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
-use stoa_client::ListWatchUpdate;
 use serde_json::json;
+use stoa_client::ListWatchUpdate;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
@@ -21,7 +22,6 @@ use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::files::segments::{LogPosition, LogSegments};
 use stoa_runtime::edge::process::follow::spec_or_default;
-use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 

@@ -1,5 +1,11 @@
 //! Calls a plugin's controller service. The Volume or the VolumeAttachment is the record of intent.
 
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
 use stoa_client::Api;
 use stoa_client::error_chain;
 use stoa_csi::message::{
@@ -7,16 +13,14 @@ use stoa_csi::message::{
     ControllerUnpublishVolumeRequest, CreateVolumeRequest, CsiTopology, DeleteVolumeRequest,
     StringMap, TopologyRequirement, VolumeCapability,
 };
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
 use stoa_manifests::csi::{CsiSecret, METADATA_PARAMETERS, RESERVED_PREFIX};
-use stoa_manifests::kinds::{CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus};
+use stoa_manifests::kinds::{
+    CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus,
+};
 use stoa_manifests::storage::{BLOCK, VOLUME_NAMESPACE};
-use stoa_manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
-use serde_json::json;
+use stoa_manifests::wire::{
+    AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess,
+};
 
 use super::plugins::PluginClient;
 use super::{CsiVolumes, secrets};

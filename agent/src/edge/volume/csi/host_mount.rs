@@ -7,9 +7,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{LocalVolumeSource, NFSVolumeSource, PersistentVolumeSpec};
-use stoa_manifests::storage::is_block_volume;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
+use stoa_manifests::storage::is_block_volume;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

@@ -91,7 +91,9 @@ pub(super) async fn describe(socket: &Path) -> Result<PluginDescription, String>
     let mut labels = topology.iter();
     let invalid =
         labels.find_map(|(key, value)| names::label_key(key).or(names::label_value(value)));
-    if let Some(problem) = invalid.or(names::label_key(&stoa_manifests::csi::driver_label(&driver))) {
+    if let Some(problem) = invalid.or(names::label_key(&stoa_manifests::csi::driver_label(
+        &driver,
+    ))) {
         return Err(format!(
             "its name and its topology must be valid as labels: {problem}"
         ));

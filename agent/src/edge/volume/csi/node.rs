@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use sha2::{Digest, Sha256};
 use stoa_client::Backoff;
 use stoa_csi::message;
-use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use stoa_manifests::codec;
 use stoa_manifests::storage::{READ_WRITE_ONCE_POD, is_block_volume};
 use stoa_manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
@@ -18,7 +19,6 @@ use stoa_runtime::container_spec::RunContainers;
 use stoa_runtime::edge::files::{sync_dir, write_atomic};
 use stoa_runtime::edge::kernel::clock;
 use stoa_runtime::{RunId, RunSpec};
-use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::host_mount::HostMount;

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
+use kube::api::{Patch, PatchParams};
 use stoa_client::Api;
 use stoa_client::error_chain;
 use stoa_csi::CsiError;
 use stoa_csi::message::CsiCall;
-use futures::future::join_all;
-use kube::api::{Patch, PatchParams};
 use stoa_manifests::kinds::agent::ignored_label_warning;
 use stoa_manifests::kinds::{Agent, CsiPlugin};
 

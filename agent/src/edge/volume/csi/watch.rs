@@ -1,12 +1,12 @@
 //! Watches the Volumes and VolumeAttachments that need this agent, and queues work for them.
 
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt;
+use serde::de::DeserializeOwned;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use stoa_manifests::csi::{ACTING_AGENT_FIELD, is_held_by_node};
 use stoa_manifests::kinds::VolumeObject;
 use stoa_manifests::storage::VOLUME_NAMESPACE;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::{BACKOFF_MS, CsiVolumes, CsiWork};

@@ -9,10 +9,10 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::{io, iter};
 
-use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
-use stoa_runtime::edge::files::disk_space::measure;
 use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
+use stoa_runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
+use stoa_runtime::edge::files::disk_space::measure;
 use tracing::debug;
 
 use crate::volume::extents::subtract;

@@ -15,6 +15,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::VolumeObject;
 use stoa_manifests::restore::volume_record;
@@ -22,7 +23,6 @@ use stoa_runtime::RunId;
 use stoa_runtime::disk_space::DiskThreshold;
 use stoa_runtime::edge::files::data_dir::remove_tree;
 use stoa_runtime::edge::files::{sync_dir, write_atomic};
-use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::allocation::allocated_bytes;

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use rustix::fs::{FallocateFlags, fallocate, major, minor, statvfs, syncfs};
+use rustix::io::Errno;
 use stoa_runtime::disk_space::DiskThreshold;
 use stoa_runtime::edge::files::write_atomic;
 use stoa_runtime::edge::kernel::host;
-use rustix::fs::{FallocateFlags, fallocate, major, minor, statvfs, syncfs};
-use rustix::io::Errno;
 use tracing::warn;
 
 use super::{allocation, directory, reserved};

@@ -8,11 +8,11 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
+use rustix::process::{getegid, geteuid};
 use stoa_image::edge::volume_archive::{VolumeUnpackRules, unpack};
 use stoa_manifests::kinds::VolumeObject;
 use stoa_runtime::edge::files::data_dir::remove_tree;
-use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
-use rustix::process::{getegid, geteuid};
 use tracing::warn;
 
 use super::directory::{PersistentDir, mark_imported, sync_parent};

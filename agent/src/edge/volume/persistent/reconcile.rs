@@ -4,15 +4,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use stoa_client::Api;
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::Api;
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use stoa_manifests::kinds::{VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeStatus};
 use stoa_runtime::edge::kernel::host;
-use serde_json::json;
 use tracing::info;
 
 use super::directory::{self, CREATION, DELETION, NEW, OLD, PersistentDir};

@@ -6,9 +6,9 @@ mod workers;
 
 use std::process::Command;
 
+use serde_json::json;
 use stoa_manifests::kinds::{VolumePhase, VolumeStatus};
 use stoa_manifests::storage::AWAITS_IMPORT_ANNOTATION;
-use serde_json::json;
 
 use super::directory::{CREATION, DELETION, initial_record};
 use super::reconcile::VolumeReport;

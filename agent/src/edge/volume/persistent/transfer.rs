@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use serde::Deserialize;
 use stoa_image::edge::volume_archive::OmissionSink;
 use stoa_manifests::kinds::{VolumeObject, VolumePhase};
-use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::directory::{PersistentDir, is_imported};

@@ -33,7 +33,7 @@ async fn server(name: &str, code: u16) -> (String, String) {
     let certificate = params.signed_by(&key, &issuer).unwrap();
     let chain = vec![certificate.der().clone(), ca.der().clone()];
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -72,7 +72,7 @@ impl ServerTrust {
     /// Never: ring supports the default versions of TLS.
     #[must_use]
     pub fn into_builder(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .dangerous()
@@ -81,7 +81,7 @@ impl ServerTrust {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    ring::default_provider().signature_verification_algorithms
+    aws_lc_rs::default_provider().signature_verification_algorithms
 }
 
 fn is_ca(der: &CertificateDer<'_>) -> bool {

@@ -7,9 +7,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use stoa_client::edge::task_mark::{AGENT_UID, AGENT_VIA};
 use http::HeaderMap;
 use http::header::VIA;
+use stoa_client::edge::task_mark::{AGENT_UID, AGENT_VIA};
 
 use super::process::{self, SocketHolder};
 use super::{SocketOwner, cgroup};

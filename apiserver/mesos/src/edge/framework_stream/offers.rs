@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use stoa_client::{Api, ListWatchUpdate, Reflector};
 use kube::Client;
 use kube::api::GetParams;
+use stoa_client::{Api, ListWatchUpdate, Reflector};
 use stoa_manifests::kinds::{Agent, Offer};
 use tokio::time::Instant;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use stoa_client::Api;
 use futures::StreamExt;
 use kube::api::{Patch, PatchParams};
-use stoa_manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
+use stoa_client::Api;
+use stoa_manifests::kinds::{Framework, Task};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 

@@ -1,10 +1,10 @@
 //! The calls that acknowledge and reconcile the results of offer operations.
 
-use stoa_client::Api;
 use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use stoa_client::Api;
 use stoa_manifests::kinds::Framework;
 use stoa_mesos_types::message::{AcknowledgeCall, OfferOperationStatus, ReconcileOperationsCall};
-use serde_json::json;
 
 use crate::edge::calls::SchedulerCallContext;
 use crate::edge::subresources::status_code;

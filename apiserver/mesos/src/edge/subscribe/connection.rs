@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use stoa_client::Api;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{GetParams, Patch, PatchParams, PostParams};
-use stoa_manifests::kinds::{Connection, Framework};
 use serde_json::json;
+use stoa_client::Api;
+use stoa_manifests::kinds::{Connection, Framework};
 use tokio_util::sync::CancellationToken;
 
 use super::ATTEMPTS_MAX;

@@ -1,11 +1,11 @@
 //! The UPDATE_FRAMEWORK call, and changes to the spec of a subscribed framework.
 
-use stoa_client::Api;
 use http::StatusCode;
 use kube::api::PostParams;
+use stoa_client::Api;
 use stoa_manifests::kinds::{Framework, FrameworkSpec};
-use stoa_mesos_types::message::{FrameworkInfo, SubscribeCall};
 use stoa_mesos_listener::MesosResponse;
+use stoa_mesos_types::message::{FrameworkInfo, SubscribeCall};
 
 use super::{ATTEMPTS_MAX, SubscribeError, ensure_pool};
 use crate::auth::MesosCaller;

@@ -1,10 +1,10 @@
 //! Deactivating, reactivating and draining agents, and marking them gone.
 
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{Agent, Task};
 use stoa_manifests::lifecycle::TaskState;
-use serde_json::{Value, json};
 
 use super::operation;
 use crate::operator::error::OperatorError;

@@ -6,11 +6,11 @@ use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Map, Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{Agent, Maintenance};
 use stoa_mesos_types::message::MesosSchedule;
 use stoa_mesos_types::offer::unavailability;
-use serde_json::{Map, Value, json};
 
 use super::operation;
 use crate::operator::error::OperatorError;

@@ -1,11 +1,11 @@
 //! Weights and quotas of roles.
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{API_VERSION, Quota};
 use stoa_manifests::resources::ResourceList;
 use stoa_mesos_types::message::WeightInfo;
 use stoa_mesos_types::names;
-use serde_json::{Map, Value, json};
 
 use super::operation;
 use crate::operator::error::OperatorError;

@@ -1,8 +1,8 @@
 //! Reservations and persistent volumes through the operator API.
 
+use serde_json::Value;
 use stoa_manifests::bundle::Transaction;
 use stoa_mesos_types::agent_resources::{OperationAuthor, OperationError};
-use serde_json::Value;
 
 use crate::operator::error::OperatorError;
 use crate::operator::snapshot::OperatorSnapshot;

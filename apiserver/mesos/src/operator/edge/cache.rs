@@ -7,11 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use kube::Client;
-use stoa_manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
+use stoa_client::{Backoff, ListWatchUpdate, ObjectWatcher};
+use stoa_manifests::kinds::{
+    Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject,
+};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 

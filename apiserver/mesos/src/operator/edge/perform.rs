@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stoa_client::Api;
-use stoa_client::{Backoff, TransactionOutcome, submit, transaction};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{ListParams, Patch, PatchParams};
+use serde_json::{Value, json};
+use stoa_client::Api;
+use stoa_client::{Backoff, TransactionOutcome, submit, transaction};
 use stoa_manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionResult, TransactionVerb,
 };
 use stoa_manifests::kinds::{Framework, Task};
-use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::now;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
-use stoa_mesos_listener::{MesosBody, MesosResponse, RecordSender, RecordStreamLimits};
 use serde_json::{Value, json};
+use stoa_mesos_listener::{MesosBody, MesosResponse, RecordSender, RecordStreamLimits};
+use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, interval_at};
 

@@ -1,13 +1,15 @@
 //! Tasks, frameworks and agents in the format of the legacy endpoints: ids are plain strings and
 //! resources are a map.
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::{Agent, Framework};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, REVOCABLE_CPUS, Ranges, Resources};
-use stoa_mesos_types::message::{ExecutorInfo, MesosLabels, MesosTaskStatus, OperatorTask, without_nulls};
+use stoa_mesos_types::message::{
+    ExecutorInfo, MesosLabels, MesosTaskStatus, OperatorTask, without_nulls,
+};
 use stoa_mesos_types::status::state;
 use stoa_mesos_types::{amounts, names};
-use serde_json::{Map, Value, json};
 
 use crate::operator::message::{self, parse_json};
 use crate::operator::snapshot::SnapshotKey;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
+use serde_json::Value;
 use stoa_manifests::kinds::{Agent, OfferedReservation, OfferedVolume};
 use stoa_manifests::resources::{DISK, Resources};
 use stoa_mesos_types::agent_resources::AgentResources;
 use stoa_mesos_types::resource::{MesosResource, ResourceFormat};
-use serde_json::Value;
 
 use super::{UsageTotals, add};
 use crate::operator::message::allocatable;
@@ -108,7 +108,8 @@ impl UsageTotals<'_> {
                 (Some(from), _) if from.contains('/') => from.clone(),
                 (Some(from), _) => format!("{namespace}/{from}"),
                 (None, [first, _]) if first["type"] == "STATIC" => {
-                    let pool = stoa_mesos_types::names::pool(first["role"].as_str().unwrap_or_default());
+                    let pool =
+                        stoa_mesos_types::names::pool(first["role"].as_str().unwrap_or_default());
                     format!("/{}/{}", agent.name_any(), pool.unwrap_or_default())
                 }
                 (None, _) => continue,

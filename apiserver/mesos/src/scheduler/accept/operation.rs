@@ -1,11 +1,11 @@
 //! Applies the operations of an ACCEPT to the offered resources: what tasks take, and the operations
 //! on reservations and volumes.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::AcceptedTask;
 use stoa_mesos_types::agent_resources::{ClaimedResources, OperationAuthor};
 use stoa_mesos_types::message::{OfferOperation, TaskInfo};
 use stoa_mesos_types::status::FrameworkCapabilities;
-use serde_json::{Value, json};
 
 use super::{AcceptPlanner, task_infos};
 use crate::scheduler::events;
@@ -108,7 +108,8 @@ impl AcceptPlanner<'_> {
             .collect();
         if capabilities.multi_role {
             for resource in &mut list {
-                resource["allocation_info"] = json!({"role": stoa_mesos_types::names::role(self.pool)});
+                resource["allocation_info"] =
+                    json!({"role": stoa_mesos_types::names::role(self.pool)});
             }
         }
         Ok(list)

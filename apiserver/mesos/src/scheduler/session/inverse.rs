@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_manifests::kinds::Maintenance;
 use serde_json::Value;
+use stoa_manifests::kinds::Maintenance;
 
 use super::{SchedulerSession, SessionEffect, events};
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::{v1, v2};
-use stoa_manifests::codec;
 use serde_json::{Map, Value, json};
+use stoa_manifests::codec;
 
 use super::workloads::integer;
 use super::{age_column, computed, typed};

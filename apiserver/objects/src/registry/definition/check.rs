@@ -1,9 +1,9 @@
 //! Validates a CRD, with the same messages as Kubernetes
 //! (`apiextensions/validation/validation.go`).
 
+use serde_json::{Value, json};
 use stoa_cel::flag;
 use stoa_manifests::names;
-use serde_json::{Value, json};
 
 use super::fields::{CrdNames, CrdSpec, CrdVersionSpec};
 use super::{columns, conversion, defaults, openapi};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use stoa_manifests::schema::FieldErrorReason;
 use serde_json::Value;
+use stoa_manifests::schema::FieldErrorReason;
 
 use super::{path, string_at};
 use crate::status::StatusCause;

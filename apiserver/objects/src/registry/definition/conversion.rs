@@ -1,7 +1,7 @@
 //! Validates a CRD's version conversion settings (`validateCustomResourceConversion`).
 
-use stoa_manifests::names;
 use serde_json::json;
+use stoa_manifests::names;
 
 use super::fields::{CrdConversion, CrdWebhook};
 use crate::status::StatusCause;

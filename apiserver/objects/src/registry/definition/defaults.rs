@@ -1,8 +1,8 @@
 //! Validates the defaults in a CRD's schema: each must be valid and must survive pruning
 //! (`schema/defaulting/validation.go`).
 
-use stoa_manifests::schema;
 use serde_json::Value;
+use stoa_manifests::schema;
 
 use crate::rules::ValidationRules;
 use crate::status::StatusCause;

@@ -1,7 +1,7 @@
 //! Validates the list and map types in a CRD's schema.
 
-use stoa_cel::flag;
 use serde_json::Value;
+use stoa_cel::flag;
 
 use crate::status::StatusCause;
 

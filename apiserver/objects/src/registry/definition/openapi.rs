@@ -1,8 +1,8 @@
 //! Validates a CRD's schema beyond the structural rules (`apiextensions/validation/validation.go`,
 //! `ValidateCustomResourceDefinitionOpenAPISchema`).
 
-use stoa_cel::flag;
 use serde_json::Value;
+use stoa_cel::flag;
 
 use crate::status::StatusCause;
 

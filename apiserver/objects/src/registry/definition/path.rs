@@ -1,7 +1,7 @@
 //! Resolves paths of selectable fields and of rules within a schema (`ValidFieldPath`).
 
-use stoa_cel::map_value_schema;
 use serde_json::Value;
+use stoa_cel::map_value_schema;
 
 /// Returns the schema at a path. `brackets` allows the `['name']` notation.
 ///

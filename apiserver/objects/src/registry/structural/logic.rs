@@ -1,8 +1,8 @@
 //! Checks `allOf`, `anyOf`, `oneOf` and `not` in a structural schema: they may only restrict fields
 //! that are declared outside of them.
 
-use stoa_cel::validate_schema_pattern;
 use serde_json::{Value, json};
+use stoa_cel::validate_schema_pattern;
 
 use crate::status::StatusCause;
 

@@ -1,7 +1,7 @@
 //! Tests of the three-way merge. `e2e/tests/compat/kubectl/apply.rs` compares it with kubectl's.
 
-use stoa_manifests::decode::parse_value;
 use serde_json::json;
+use stoa_manifests::decode::parse_value;
 
 use super::*;
 

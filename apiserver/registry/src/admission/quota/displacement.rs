@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::resources::Milli;
 use stoa_objects::object::ObjectText;
 use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object, partial};
-use serde_json::Value;
 
 use super::displacement_plan::{DisplacedWork, DisplacementPlan, NamespaceDisplacement};
 use super::measure::units;

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
+use serde_json::Value;
 use stoa_manifests::kinds::upload::Upload;
 use stoa_manifests::kinds::{Task, TaskSpec, VolumeObject};
-use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
+use stoa_manifests::resources::{
+    CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text,
+};
 use stoa_manifests::{codec, lifecycle, sizes, storage, stored_bytes, task_quota};
 use stoa_objects::{metadata, partial};
-use serde_json::Value;
 
 use super::CLAIMS;
 use crate::admission::limits::{Amounts, TaskAmounts, amounts, amounts_of};

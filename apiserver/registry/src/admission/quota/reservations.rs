@@ -2,11 +2,11 @@
 //!
 //! They are not added to `status.used`, because the tasks that run in them are.
 
+use serde_json::Value;
 use stoa_manifests::kinds::{GROUP, Reservation, ReservationSpec};
 use stoa_manifests::resources::{CPUS, MEM, Milli};
 use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object, partial};
-use serde_json::Value;
 
 use super::scopes::QuotaScopes;
 use super::{QuotaFields, QuotaMeasure, sum};

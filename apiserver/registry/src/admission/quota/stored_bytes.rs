@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::resources::Milli;
 use stoa_manifests::stored_bytes::{FULL_ANNOTATION, NamespaceBytes, QUOTA_ENTRY, StoredBytesList};
 use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object};
-use serde::Deserialize;
-use serde_json::Value;
 use stoa_store::StoreView;
 
 use super::displacement::{NewWork, NewWorkClass};

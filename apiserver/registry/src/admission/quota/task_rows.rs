@@ -4,7 +4,9 @@ use kube::ResourceExt;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::kinds::run_table::{RunResult, RunRow, RunSource, RunTable};
 use stoa_manifests::kinds::{RunSummary, Task};
-use stoa_manifests::workload::{COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY};
+use stoa_manifests::workload::{
+    COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY,
+};
 use stoa_store::StoreView;
 
 use crate::data_version::stored_version;

@@ -1,12 +1,12 @@
 //! Counts what the stored objects use of a quota.
 
 use k8s_openapi::api::batch::v1::Job;
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::upload::{Upload, UploadSpec};
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_manifests::resources::Milli;
 use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object, partial};
-use serde_json::{Map, Value, json};
 use stoa_store::{KvItem, StoreView};
 
 use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage};

@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
+use serde_json::Value;
 use stoa_manifests::resources::Milli;
 use stoa_manifests::task_quota::{COUNT_ENTRY, user_share};
 use stoa_objects::{metadata, partial};
-use serde_json::Value;
 
 use super::displacement::{NewWork, NewWorkClass};
 use super::measure::ONE;

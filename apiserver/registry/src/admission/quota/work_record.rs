@@ -5,13 +5,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
 use kube::ResourceExt;
+use serde_json::Value;
 use stoa_manifests::dependency::{self, After, RequiredEnd, WorkKind};
 use stoa_manifests::kinds::{Framework, GROUP, Task, TaskGroup};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::workload::JOB_NAME_LABEL;
 use stoa_manifests::{codec, derived};
 use stoa_objects::{keys, metadata, object, partial, partial_structs};
-use serde_json::Value;
 use stoa_store::{KvItem, Revision, StoreView};
 
 use super::task_rows;

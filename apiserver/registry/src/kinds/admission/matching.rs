@@ -1,11 +1,11 @@
 //! Defaults and checks of the rules and selectors that webhooks and policies share.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde_json::{Map, Value, json};
 use stoa_manifests::validate::causes::FieldCauses;
 use stoa_manifests::validate::placement;
 use stoa_manifests::{codec, names};
 use stoa_objects::status::StatusCause;
-use serde_json::{Map, Value, json};
 
 use super::{duplicate, items, not_supported, set_default, str_field};
 

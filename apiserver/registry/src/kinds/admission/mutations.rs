@@ -1,7 +1,7 @@
 //! What a MutatingAdmissionPolicy has beyond the fields that it shares with a validating one.
 
-use stoa_objects::status::StatusCause;
 use serde_json::Value;
+use stoa_objects::status::StatusCause;
 
 use super::policies::check_expression;
 use super::{check_one_of, items, not_supported, str_field};

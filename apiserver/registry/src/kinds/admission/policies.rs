@@ -1,10 +1,10 @@
 //! Admission policies and their bindings. `mutations.rs` has the fields that only mutating ones have.
 
+use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_objects::partial;
 use stoa_objects::status::StatusCause;
-use serde_json::{Value, json};
 
 use super::{check_one_of, duplicate, items, matching, not_supported, set_default, str_field};
 use crate::admission::expression::{self, Declarations, ExpectedType, Expression, VariableTypes};

@@ -1,9 +1,9 @@
 //! ResourceQuota.
 
 use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
+use serde_json::Value;
 use stoa_objects::partial;
 use stoa_objects::status::StatusCause;
-use serde_json::Value;
 
 use super::amounts_as_text;
 use crate::admission::quota::scopes::{BEST_EFFORT, PRIORITY_CLASS, QuotaScopes, SCOPE_NAMES};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
 use stoa_objects::status::StatusCause;
-use serde_json::{Map, Value, json};
 
 use super::{amounts_as_text, duplicate, items, items_mut, set_default, str_field};
 use crate::admission::limits::{CONTAINER, TASK};

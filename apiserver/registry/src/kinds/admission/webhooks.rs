@@ -1,9 +1,9 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
+use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_objects::status::StatusCause;
 use stoa_objects::webhook::{check_client_config, default_port};
-use serde_json::{Value, json};
 
 use super::{
     check_one_of, duplicate, items, items_mut, matching, not_supported, policies, set_default,

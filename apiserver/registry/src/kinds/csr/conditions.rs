@@ -108,8 +108,8 @@ pub(super) fn validate(causes: &mut FieldCauses, status: &Status) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use stoa_objects::partial;
     use serde_json::{Value, json};
+    use stoa_objects::partial;
 
     const THEN: &str = "2026-01-01T00:00:00Z";
 

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
-use stoa_manifests::names;
 use serde_json::Value;
+use stoa_manifests::names;
 
 use super::joined;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};

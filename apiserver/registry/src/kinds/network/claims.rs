@@ -15,10 +15,10 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{IPAddress, IPAddressSpec, ParentReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use stoa_manifests::codec;
-use stoa_objects::keys;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use stoa_manifests::codec;
+use stoa_objects::keys;
 
 use crate::ids::IdSequence;
 use crate::kinds::network::service::ServiceSpecExt;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, ObjectReference};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
-use stoa_manifests::names;
 use serde_json::Value;
+use stoa_manifests::names;
 
 use super::{IPV4_ONLY, PORTS, abbreviated, ipv4_address, port_label, protocols};
 use crate::kinds::causes::indexed;

@@ -6,9 +6,9 @@ use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressClassParametersReference,
     IngressLoadBalancerIngress,
 };
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_manifests::validate::container::port_name;
-use serde_json::Value;
 
 use super::{PORTS, abbreviated, host_name, ip_address, joined};
 use crate::kinds::causes::indexed;

@@ -6,10 +6,10 @@ use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::Value;
 use stoa_manifests::selector::format_selector;
 use stoa_manifests::validate::container::port_name;
 use stoa_manifests::validate::placement::selector;
-use serde_json::Value;
 
 use super::{PORTS, PROTOCOLS, cidr, parse_cidr};
 use crate::kinds::causes::indexed;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
+use serde_json::Value;
 use stoa_manifests::codec::{self, JsonFields};
 use stoa_manifests::kinds::{GROUP, Task, TaskSpec};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_objects::object::ObjectText;
 use stoa_objects::{keys, metadata, object};
-use serde_json::Value;
 
 use super::task;
 use super::update::without_time;

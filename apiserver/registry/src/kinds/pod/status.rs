@@ -7,7 +7,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use stoa_manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
-use stoa_manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState, is_success};
+use stoa_manifests::lifecycle::{
+    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState, is_success,
+};
 use stoa_manifests::ports;
 
 use super::{containers, is_sidecar, resources};

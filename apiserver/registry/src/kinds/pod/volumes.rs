@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Volume;
+use serde_json::Map;
 use stoa_manifests::names;
 use stoa_manifests::validate::causes::{FieldCauses, indexed};
 use stoa_manifests::validate::{SpecKind, volumes};
-use serde_json::Map;
 
 use crate::kinds::storage::claim;
 

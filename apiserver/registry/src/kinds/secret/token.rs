@@ -5,8 +5,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
-use stoa_objects::{keys, metadata};
 use serde_json::{Value, json};
+use stoa_objects::{keys, metadata};
 
 use super::SecretFields;
 use crate::staged_txn::StagedTxn;

@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, STORAGE};
 use stoa_manifests::validate::placement;
-use serde_json::{Value, json};
 
 use super::{
     FILESYSTEM, PENDING, UNSET, access_modes_cell, phase_cell, reject_attributes_class, text_cell,

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
+use serde_json::Value;
 use stoa_manifests::csi::RESERVED_PREFIX;
 use stoa_manifests::names;
 use stoa_manifests::storage::LOCAL_DRIVER;
-use serde_json::Value;
 
 use super::{PARAMETER_BYTES_MAX, text_cell, validate_reclaim_policy};
 use crate::kinds::causes::indexed;

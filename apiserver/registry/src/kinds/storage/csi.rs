@@ -6,9 +6,9 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, CSIDriverSpec, CSINode, CSINodeDriver, CSIStorageCapacity, VolumeAttachment,
     VolumeAttachmentStatus,
 };
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_manifests::validate::placement;
-use serde_json::Value;
 
 use super::{PARAMETER_BYTES_MAX, UNSET, text_cell, validate_driver_name, validate_size};
 use crate::kinds::causes::indexed;

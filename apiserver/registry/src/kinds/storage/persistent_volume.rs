@@ -3,10 +3,10 @@
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeSpec,
 };
+use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_manifests::storage::{LOCAL_DRIVER, READ_WRITE_ONCE_POD, STORAGE};
 use stoa_manifests::validate::{SpecKind, placement, volumes};
-use serde_json::{Value, json};
 
 use super::{
     FILESYSTEM, PENDING, UNSET, access_modes_cell, phase_cell, reject_attributes_class, text_cell,

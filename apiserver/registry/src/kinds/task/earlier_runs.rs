@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use stoa_manifests::kinds::{RunSummary, Task};
 use serde_json::Value;
+use stoa_manifests::kinds::{RunSummary, Task};
 
 use crate::field::field;
 use crate::task_fields::decode_status;

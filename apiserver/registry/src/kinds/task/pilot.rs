@@ -1,9 +1,9 @@
 //! Only the server writes the spec of a pilot. It runs as its Job's author, with that user's script and
 //! variables, so nobody else may decide what it runs.
 
+use serde_json::Value;
 use stoa_manifests::kinds::{Task, TaskSpec};
 use stoa_objects::status::StatusCause;
-use serde_json::Value;
 
 use crate::field::field;
 use crate::task_fields::{SUBMISSION_DIGEST_ANNOTATION, is_pilot};

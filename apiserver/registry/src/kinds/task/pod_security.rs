@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use serde_json::Value;
 use stoa_manifests::kinds::TaskSpec;
 use stoa_manifests::kinds::tenant::LOCAL_IMAGES_ANNOTATION;
 use stoa_manifests::ports;
-use serde_json::Value;
 
 use super::process::{self, TaskProcessSpec};
 

@@ -1,10 +1,12 @@
 //! Keeps a task's `Reconciling` and `Stalled` conditions in step with its state. The server sets
 //! them as part of each write, because agents, executors and several controllers change the state.
 
+use serde_json::{Value, json};
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::Task;
-use stoa_manifests::lifecycle::{self, RECONCILING, RESTARTING, STALLED, TaskState, progress_condition};
-use serde_json::{Value, json};
+use stoa_manifests::lifecycle::{
+    self, RECONCILING, RESTARTING, STALLED, TaskState, progress_condition,
+};
 
 use crate::field::field;
 use crate::task_fields::{TaskFields, decode_spec, decode_status, is_pod_task};

@@ -3,10 +3,10 @@
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use stoa_manifests::kinds::{GROUP, Task};
-use stoa_objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
+use stoa_manifests::kinds::{GROUP, Task};
+use stoa_objects::{keys, metadata};
 
 use crate::draft::DraftObject;
 use crate::field::{Field, field};

@@ -1,10 +1,10 @@
 //! The resources of a multi-container task: the sum of its containers' requests, unless the task
 //! sets its own.
 
+use serde_json::{Map, Value, json};
 use stoa_manifests::kinds::{Task, TaskSpec};
 use stoa_manifests::resources::ResourceList;
 use stoa_manifests::{codec, sizes};
-use serde_json::{Map, Value, json};
 
 use crate::field::{Field, field};
 use crate::task_fields::{TaskFields, decode_spec};

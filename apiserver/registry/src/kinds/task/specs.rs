@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
 use stoa_manifests::kinds::{GroupMember, Task, TaskGroup, TaskSpec};
 use stoa_objects::registry::ResourceDescriptor;
-use serde_json::Value;
 
 use crate::field::{Field, field};
 use crate::kinds::ObjectChange;

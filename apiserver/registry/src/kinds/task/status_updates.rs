@@ -6,13 +6,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde::Deserialize;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 use stoa_manifests::kinds::{GROUP, Task, TaskStatus};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_mesos_types::{check_status, launch, network_status, status};
 use stoa_objects::{keys, metadata, object};
-use serde::Deserialize;
-use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use crate::field::{Field, field};
 use crate::staged_txn::StagedTxn;

@@ -5,9 +5,9 @@ use k8s_openapi::api::autoscaling::v2::{
     MetricTarget, ResourceMetricSource,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::Value;
 use stoa_manifests::names;
 use stoa_manifests::resources::Milli;
-use serde_json::Value;
 
 use super::{STATUS, count_cell};
 use crate::kinds::causes::{FieldCauses, indexed};

@@ -1,10 +1,10 @@
 //! CronJob.
 
-use stoa_cron::{Schedule, ScheduleError};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, JobTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
+use stoa_cron::{Schedule, ScheduleError};
 
 use super::{NONE, STATUS, job, validate_counts, with_wide_cells};
 use crate::kinds::pod::default_to;
@@ -34,7 +34,9 @@ impl KindStrategy for CronJob {
         });
         validate_schedule(causes, &spec.schedule, &self.metadata);
         causes.name("spec.timeZone", spec.time_zone.as_deref(), |name| {
-            stoa_cron::time_zone(name).err().map(|error| error.to_string())
+            stoa_cron::time_zone(name)
+                .err()
+                .map(|error| error.to_string())
         });
         let policy = spec.concurrency_policy.as_deref();
         causes.one_of(

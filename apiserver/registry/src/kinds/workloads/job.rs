@@ -6,6 +6,7 @@ mod rerun;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use stoa_manifests::dependency;
 use stoa_manifests::kinds::PodGang;
 use stoa_manifests::names;
@@ -14,7 +15,6 @@ use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, INDEXES_ANNOTATION, JobCancellation,
     is_array, required_completions,
 };
-use serde_json::Value;
 
 use self::array::is_array_spec;
 use super::{

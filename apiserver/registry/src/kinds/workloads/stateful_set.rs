@@ -3,8 +3,8 @@
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, Volume};
-use stoa_manifests::names;
 use serde_json::Value;
+use stoa_manifests::names;
 
 use super::{
     ROLLING_UPDATE, STATUS, ratio_cell, validate_counts, validate_replica_status,

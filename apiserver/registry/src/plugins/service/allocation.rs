@@ -9,8 +9,8 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::networking::v1::ParentReference;
-use stoa_objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
+use stoa_objects::status::{StatusCause, StatusError};
 
 use crate::draft;
 use crate::ids::IdSequence;

@@ -2,9 +2,9 @@
 //! resource of `stoa.dev`.
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use serde_json::Value;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use crate::kinds::network::endpoints::ListedAddress;
 use crate::kinds::network::{claims, host_local_problem};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
 
 use crate::kinds::pod::app_armor;
 use crate::write::WriteContext;

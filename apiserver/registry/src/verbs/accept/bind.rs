@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause, ReviewedTask};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{
@@ -14,7 +15,6 @@ use stoa_manifests::resources::Resources;
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_objects::metadata;
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::{Value, json};
 
 use super::fit;
 

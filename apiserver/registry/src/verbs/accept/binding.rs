@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::kinds::{RunTerms, Task, TaskSpec};
 use stoa_manifests::ports::{self, TaskAllocation};
 use stoa_manifests::resources::Ranges;
@@ -12,8 +14,6 @@ use stoa_manifests::schema::FieldErrorReason;
 use stoa_objects::body::deserialize;
 use stoa_objects::object::{FieldNames, ObjectText};
 use stoa_objects::status::{StatusCause, StatusError};
-use serde::Deserialize;
-use serde_json::Value;
 
 use super::bind::check_pending;
 use super::placement::{TaskPlacement, status_before};

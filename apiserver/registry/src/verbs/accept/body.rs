@@ -2,13 +2,15 @@
 
 use std::sync::LazyLock;
 
-use stoa_manifests::kinds::{Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Refusal, VERSION};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use stoa_manifests::kinds::{
+    Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Refusal, VERSION,
+};
 use stoa_manifests::schema;
 use stoa_objects::body::deserialize;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::verbs::validation::report_fields;
 use crate::write::ObjectWrite;

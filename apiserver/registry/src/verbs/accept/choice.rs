@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_manifests::accept::{self, POOL_ANNOTATION, RefusalCause};
 use stoa_manifests::kinds::{AgentChoice, Framework, GROUP, Scheduler, Task, TaskSpec};
 use stoa_manifests::names;
 use stoa_objects::status::{StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use super::bind::check_pending;
 use super::placement::status_before;

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{
     Acceptance, AcceptedTask, Conversion, Framework, GROUP, OfferSpec, Reservation, VolumeObject,
 };
 use stoa_manifests::resources::{DISK, Milli, Resources};
 use stoa_objects::status::StatusCause;
 use stoa_objects::{keys, object};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use super::bind::StoredOffer;
 use crate::field::field;

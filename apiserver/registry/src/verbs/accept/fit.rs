@@ -213,8 +213,8 @@ pub(super) fn is_executor(task: &Task, offer: &OfferSpec, framework: &str) -> bo
 mod tests {
     use std::sync::Arc;
 
-    use stoa_manifests::kinds::Acceptance;
     use serde_json::{Value, json};
+    use stoa_manifests::kinds::Acceptance;
 
     use super::super::bind::{BindError, bind};
     use super::*;
@@ -404,7 +404,11 @@ mod tests {
                 agent: "a1".to_owned(),
                 ..OfferSpec::default()
             };
-            is_executor(&stoa_manifests::codec::from_value(&task).unwrap(), &offer, "f")
+            is_executor(
+                &stoa_manifests::codec::from_value(&task).unwrap(),
+                &offer,
+                "f",
+            )
         };
         for (field, value, expected) in [
             ("/status/state", "Staging", true),

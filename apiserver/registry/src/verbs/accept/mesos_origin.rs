@@ -3,10 +3,10 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
+use serde::Deserialize;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{AgentStatus, Framework, GROUP, TaskSpec};
 use stoa_objects::{keys, object};
-use serde::Deserialize;
 
 use crate::staged_txn::StagedTxn;
 use crate::write::ObjectWrite;

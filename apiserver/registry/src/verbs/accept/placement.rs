@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::kinds::{Process, RunSummary, RunTerms, Task, TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::ports::TaskAllocation;
 use stoa_manifests::resources::ResourceList;
 use stoa_objects::metadata;
-use serde::Deserialize;
-use serde_json::Value;
 
 use crate::field::field;
 use crate::kinds::task::progress;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
 use stoa_manifests::accept::RefusalCause;
 use stoa_manifests::kinds::{Acceptance, AgentChoice, Launched, Offer, OfferSpec, Task, TaskSpec};
 use stoa_manifests::lifecycle;
@@ -13,7 +14,6 @@ use stoa_manifests::ports::TaskAllocation;
 use stoa_manifests::resources::ResourceList;
 use stoa_objects::metadata;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 
 use super::bind::BindResult;
 use super::{AcceptContext, conflict};

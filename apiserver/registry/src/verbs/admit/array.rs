@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_manifests::workload::{ARRAY_MANAGER, RERUN_ANNOTATION};
 use stoa_objects::status::{StatusCause, StatusError};
-use serde_json::{Value, json};
 
 use super::step::AdmittedWrites::Create;
 use super::step::{AdmissionStep, step};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::TaskSpec;
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};
 use super::guard_tests::{assert_rejected, task};

@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, User};
-use serde_json::{Value, json};
 
 use crate::admission::matching::{AdmissionRequest, name_of};
 use crate::admission::mutation::PolicyMutator;

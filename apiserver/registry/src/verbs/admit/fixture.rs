@@ -1,12 +1,12 @@
 //! Test fixture: the verbs and the whole admission chain over a store in memory.
 
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_objects::body::{BodyMediaType, ParsedBody};
 use stoa_objects::derived::Derived;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{MASTERS, User};
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 use stoa_store::MemoryStore;
 
 use crate::admission::snapshot::AdmissionSnapshot;
@@ -140,7 +140,9 @@ impl AdmissionFixture {
         let resource = testing::resource(kind);
         let prefix = keys::resource_prefix(&resource.group, &resource.plural);
         let items = self.store.view().prefix(&prefix);
-        items.map(|item| stoa_objects::object::decode(&item)).collect()
+        items
+            .map(|item| stoa_objects::object::decode(&item))
+            .collect()
     }
 
     fn write(

@@ -1,8 +1,8 @@
 //! Each of Stoa's own features against each guard that Pods and claims must pass. Every entry of
 //! the table is run through the real verbs.
 
-use stoa_manifests::kinds::{GROUP, KINDS};
 use serde_json::{Value, json};
+use stoa_manifests::kinds::{GROUP, KINDS};
 
 use self::GuardOutcome::{Bridged, NeedsRule, Rejected, Unaffected};
 use super::fixture::{AdmissionFixture, object};

@@ -1,8 +1,8 @@
 //! The details of the guards in `guard_table.rs`, and the restrictions of agents.
 
+use serde_json::{Value, json};
 use stoa_manifests::kinds::Agent;
 use stoa_objects::user::{AGENTS, User};
-use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};
 use crate::plugins::agent::projects_token;

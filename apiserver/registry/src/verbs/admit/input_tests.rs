@@ -1,8 +1,8 @@
 //! What admission reads: only the resources that a step declares, including a transaction's own.
 
+use serde_json::{Value, json};
 use stoa_manifests::decode;
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object, object_write};
 use super::step::{AdmissionStep, AdmittedWrites, CONFIGURED, step};

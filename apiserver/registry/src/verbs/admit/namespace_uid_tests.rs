@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use serde_json::{Value, json};
 use stoa_objects::keys;
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object};
 use super::guard_tests::{assert_rejected, task};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use stoa_objects::user::User;
 use serde_json::{Value, json};
+use stoa_objects::user::User;
 
 use super::fixture::{AdmissionFixture, object};
 use super::guard_tests::{assert_rejected, task};

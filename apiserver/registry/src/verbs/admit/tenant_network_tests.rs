@@ -1,7 +1,7 @@
 //! What keeps tenants from each other's connections and hosts.
 
-use stoa_manifests::kinds::tenant;
 use serde_json::{Value, json};
+use stoa_manifests::kinds::tenant;
 
 use super::fixture::{AdmissionFixture, object};
 use super::guard_tests::{assert_rejected, task};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::TaskSpec;
 use stoa_objects::body::{BodyMediaType, ParsedBody};
 use stoa_objects::keys;
 use stoa_objects::managed::field_manager::FieldManager;
 use stoa_objects::params::Params;
 use stoa_objects::user::{MASTERS, User};
-use serde_json::{Value, json};
 use stoa_store::MemoryStore;
 
 use super::fixture::{AdmissionFixture, object};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use jiff::SignedDuration;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::GROUP;
 use stoa_manifests::kinds::upload::{Upload, UploadChunk, UploadContent, UploadSpec, UploadStatus};
 use stoa_objects::derived::Derived;
 use stoa_objects::keys;
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 
 use super::fixture::{AdmissionFixture, object, object_write};
 use crate::authorize::Authorizer;

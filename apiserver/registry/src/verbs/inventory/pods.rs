@@ -10,6 +10,7 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
+use serde::de::DeserializeOwned;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::agent_group::BORROWED;
 use stoa_manifests::restore::{PodOrigin, RECOUNT_ANNOTATION, with_reported_fields};
@@ -17,7 +18,6 @@ use stoa_manifests::selector::tolerates;
 use stoa_manifests::wire::KnownRun;
 use stoa_manifests::workload::{self, JOB_FINALIZER, REVISION_LABEL, pod_from_template};
 use stoa_objects::keys;
-use serde::de::DeserializeOwned;
 
 use super::{InventoryPlan, key_of, own_key};
 use crate::verbs::{delete, paired};

@@ -8,13 +8,13 @@
 //! | no such task | `pods.rs` recreates it, or else the agent stops the run |
 
 use jiff::Timestamp;
+use serde_json::Value;
 use stoa_manifests::kinds::{RunTerms, RunTime, Task, TaskStatus};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::ports::TaskAllocation;
 use stoa_manifests::resources::Ranges;
 use stoa_manifests::wire::KnownRun;
 use stoa_objects::metadata;
-use serde_json::Value;
 
 use crate::field::field;
 use crate::task_fields::TaskFields;

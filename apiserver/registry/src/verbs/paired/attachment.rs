@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, PersistentVolume, Se
 use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentStatus, VolumeError};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use sha2::{Digest, Sha256};
 use stoa_manifests::csi::{
     self, ACTING_AGENT_ANNOTATION, CsiSecret, DETACH_FINALIZER, NODE_ID_ANNOTATION,
     UNSTAGE_FINALIZER,
@@ -19,7 +20,6 @@ use stoa_manifests::csi::{
 use stoa_manifests::kinds::{Agent, CsiPlugin, GROUP, VolumeObject};
 use stoa_manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiVolumeAccess};
 use stoa_objects::keys;
-use sha2::{Digest, Sha256};
 
 use super::claim::{mark_deleted, persistent_volume_key, volume_key};
 use super::{put, read};

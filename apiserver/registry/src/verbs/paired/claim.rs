@@ -8,6 +8,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::ResourceExt;
+use serde::de::DeserializeOwned;
 use stoa_manifests::codec;
 use stoa_manifests::csi::PROVISIONER_ANNOTATIONS;
 use stoa_manifests::kinds::{GROUP, VolumeObject, VolumePhase};
@@ -19,7 +20,6 @@ use stoa_manifests::storage::{
 };
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::{keys, object};
-use serde::de::DeserializeOwned;
 
 use super::{RemovedObjects, claim_import, put, read, remove, retained_volume};
 use crate::staged_txn::StagedTxn;

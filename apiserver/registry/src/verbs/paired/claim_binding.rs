@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::csi::{self, SELECTED_NODE_ANNOTATION};
 use stoa_manifests::kinds::{
@@ -24,7 +25,6 @@ use stoa_manifests::storage::{
 };
 use stoa_objects::keys;
 use stoa_objects::status::{GroupResource, StatusError};
-use serde_json::Value;
 
 use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
 use super::{claim_import, new_metadata, put, read, restored_claim, retained_volume};
@@ -65,7 +65,10 @@ pub(crate) fn bind_claims(
         agent_labels: node
             .and_then(|node| node.metadata.labels)
             .unwrap_or_default(),
-        pool: spec.pool.as_deref().unwrap_or(stoa_mesos_types::names::DEFAULT_POOL),
+        pool: spec
+            .pool
+            .as_deref()
+            .unwrap_or(stoa_mesos_types::names::DEFAULT_POOL),
         pod_uid: spec.pod.as_ref().map(|pod| pod.uid.as_str()),
     };
     let references = spec.volumes.iter();

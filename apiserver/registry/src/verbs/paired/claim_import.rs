@@ -15,7 +15,9 @@ use stoa_manifests::csi::SELECTED_NODE_ANNOTATION;
 use stoa_manifests::kinds::{Agent, GROUP, Task, VolumeObject, VolumePhase};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::storage::import::{IMPORT_AGENT_ANNOTATION, IMPORTED, SUPERSEDED_UID};
-use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER};
+use stoa_manifests::storage::{
+    self, AWAITS_IMPORT_ANNOTATION, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER,
+};
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 

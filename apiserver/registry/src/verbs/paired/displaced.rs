@@ -11,11 +11,11 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Event, EventSource, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Resource;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, metadata};
-use serde_json::Value;
 
 use self::histories::HistoryWriter;
 use super::{new_metadata, put, read, run_record};

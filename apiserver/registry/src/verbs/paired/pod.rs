@@ -7,6 +7,7 @@ use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::derived::{NO_BACKUP_LABEL, exclude_from_backup};
 use stoa_manifests::kinds::{Agent, GROUP, KillPolicy, Task, TaskSpec, TaskStatus};
@@ -14,7 +15,6 @@ use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_objects::keys;
 use stoa_objects::object::{self, FieldNames, ObjectText};
 use stoa_objects::status::{GroupResource, StatusError};
-use serde_json::{Value, json};
 
 use super::derived::mark_task;
 use super::{RemovedObjects, new_metadata, pod_framework, pod_group, remove, run_record};

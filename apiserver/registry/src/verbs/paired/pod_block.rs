@@ -2,6 +2,8 @@
 //! PodNetwork. A block's name is its address, so the store's guards keep blocks from overlapping.
 
 use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::agent::{NETWORK_DEGRADED, NETWORK_PROBES, PEER_UNREACHABLE};
 use stoa_manifests::kinds::pod_network::{
@@ -11,8 +13,6 @@ use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus, GROUP};
 use stoa_manifests::subnet::Subnet;
 use stoa_objects::status::{GroupResource, StatusCause, StatusError};
 use stoa_objects::{keys, object};
-use serde::Deserialize;
-use serde_json::json;
 
 use super::{new_metadata, put, read};
 use crate::kinds::node::host_ip;

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
+use serde::Deserialize;
 use stoa_manifests::kinds::{PodGang, TaskSpec};
 use stoa_objects::keys;
-use serde::Deserialize;
 
 use crate::kinds::pod::task::other_scheduler;
 use crate::staged_txn::StagedTxn;

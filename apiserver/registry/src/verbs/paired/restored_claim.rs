@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
 use stoa_manifests::kinds::VolumeObject;
 use stoa_manifests::restore::ClaimRecord;
 use stoa_manifests::storage;
 use stoa_objects::{keys, metadata};
-use serde_json::json;
 
 use super::claim::{claim_key, claim_key_of, has_data, persistent_volume_key, volume_key};
 use super::{put, read};

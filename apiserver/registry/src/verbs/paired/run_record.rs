@@ -7,11 +7,11 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::ResourceExt;
+use serde_json::Value;
 use stoa_manifests::kinds::{Eviction, Task};
 use stoa_manifests::workload::{JOB_NAME_LABEL, JOB_UID_LABEL};
 use stoa_manifests::{codec, derived};
 use stoa_objects::{keys, metadata, object};
-use serde_json::Value;
 
 use crate::kinds::pod::pair::{read_task, task_key};
 use crate::staged_txn::StagedTxn;

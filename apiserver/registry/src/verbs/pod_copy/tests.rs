@@ -1,9 +1,9 @@
 //! Copies equal what the general path makes of the same Pods.
 
+use proptest::prelude::*;
 use stoa_manifests::kinds::GROUP;
 use stoa_objects::keys;
 use stoa_objects::user::User;
-use proptest::prelude::*;
 
 use super::*;
 use crate::testing;

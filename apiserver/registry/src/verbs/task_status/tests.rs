@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
+use serde::Deserialize;
+use serde_json::json;
 use stoa_manifests::kinds::{GROUP, TaskSpec, TaskStatus};
 use stoa_objects::managed::field_manager::FieldManager;
 use stoa_objects::object;
 use stoa_objects::params::Params;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, MASTERS, User};
-use proptest::prelude::*;
-use proptest::sample::{select, subsequence};
-use serde::Deserialize;
-use serde_json::json;
 use stoa_store::{MemoryStore, Txn};
 
 use super::*;

@@ -1,9 +1,9 @@
 //! Stores the durations of fields and annotations with short units, however they were written.
 
 use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
 use stoa_manifests::duration::{normalize_fields, normalize_text};
 use stoa_objects::registry::ResourceDescriptor;
-use serde_json::Value;
 
 use super::is_stoa_kind;
 use crate::kinds::pod::task::PodAnnotations;

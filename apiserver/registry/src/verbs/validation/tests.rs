@@ -1,8 +1,8 @@
 //! Validation ratcheting: what can be done with a stored object that validation refuses.
 
+use serde_json::{Value, json};
 use stoa_objects::metadata;
 use stoa_objects::user::User;
-use serde_json::{Value, json};
 
 use crate::testing::resource;
 use crate::verbs;

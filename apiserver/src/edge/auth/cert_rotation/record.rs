@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::codec;
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
-use serde::{Deserialize, Serialize};
 use stoa_store::{Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use crate::ambient;

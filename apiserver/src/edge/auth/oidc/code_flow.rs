@@ -3,16 +3,16 @@
 
 use std::sync::PoisonError;
 
+use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use stoa_client::edge::outgoing::OutgoingError;
 use http::{Request, header};
 use http_body_util::Full;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+use stoa_client::edge::outgoing::OutgoingError;
 use stoa_manifests::codec;
 use stoa_objects::status::StatusError;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use ring::digest;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{FETCH_INTERVAL_MIN, FETCH_TIMEOUT, OidcVerifier, ProviderMetadata};

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http_body_util::{BodyExt, Limited};
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
 use stoa_objects::status::{GroupResource, StatusError};
-use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::edge::context::ApiContext;
@@ -162,8 +162,8 @@ pub(crate) async fn fetch(
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::wire::TaskUsage;
     use serde_json::json;
+    use stoa_manifests::wire::TaskUsage;
 
     use super::*;
 

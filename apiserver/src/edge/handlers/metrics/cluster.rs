@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_manifests::kinds::GROUP;
-use stoa_objects::{keys, object};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use stoa_manifests::kinds::GROUP;
+use stoa_objects::{keys, object};
 use stoa_store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 use tokio::sync::watch;
 

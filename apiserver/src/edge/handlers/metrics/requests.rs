@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use stoa_objects::registry::ResourceRegistry as Resources;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use stoa_objects::registry::ResourceRegistry as Resources;
 
 use crate::edge::transport::request_info::{self, PathTarget};
 

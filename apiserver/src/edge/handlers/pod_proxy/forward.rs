@@ -1,11 +1,11 @@
 //! TCP connections to tasks, through the port forwarding of their agents.
 
 use bytes::Bytes;
-use stoa_client::channel::{ChannelFrame, PROTOCOLS};
-use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use stoa_client::channel::{ChannelFrame, PROTOCOLS};
+use stoa_client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 

@@ -9,13 +9,13 @@ use axum::body::Body;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, future, stream};
 use http_body_util::BodyStream;
+use serde::Deserialize;
+use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_objects::selector::Selector;
 use stoa_objects::status::StatusError;
 use stoa_objects::{metadata, object};
 use stoa_registry::read;
-use serde::Deserialize;
-use serde_json::Value;
 use stoa_store::KvItem;
 
 use super::encoder::{self, PREVIOUS, WatchEncoder, WatchInput};

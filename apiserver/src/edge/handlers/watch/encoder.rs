@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::{Value, json};
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::order;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::StatusError;
-use serde_json::{Value, json};
 use stoa_store::{KvItem, Revision};
 
 use crate::edge::transport::negotiate::Representation;

@@ -23,11 +23,11 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilde
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls::ClientConfig;
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_manifests::wire::TUNNEL_PROTOCOL;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::user::SERVERS;
-use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -124,7 +124,9 @@ impl RelayClient {
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(tls)
             .https_only()
-            .with_server_name_resolver(FixedServerNameResolver::new(stoa_client::pin::server_name()))
+            .with_server_name_resolver(
+                FixedServerNameResolver::new(stoa_client::pin::server_name()),
+            )
             .enable_http1()
             .wrap_connector(tcp);
         let http = legacy::Client::builder(TokioExecutor::new())

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use stoa_health::Health;
 use kube::{Client, ResourceExt};
+use stoa_health::Health;
 use tokio::time::{Instant, timeout_at};
 
 use super::add_explained;

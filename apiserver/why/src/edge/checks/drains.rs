@@ -2,10 +2,10 @@
 //!
 //! `kubectl drain` stores nothing but the cordon, so that stands for a drain of either client.
 
-use stoa_health::Health;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::core::Selector;
 use kube::{Client, ResourceExt};
+use stoa_health::Health;
 use stoa_manifests::kinds::Task;
 
 use crate::edge::read::{self, ReadResult};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use stoa_health::Health;
 use k8s_openapi::api::core::v1::{Event, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use kube::{Client, ResourceExt};
+use stoa_health::Health;
 use stoa_manifests::ingress::ProblemEffect;
 use stoa_manifests::kinds::ingress_parameters::IngressParameters;
 use stoa_manifests::kinds::{API_VERSION, Agent};

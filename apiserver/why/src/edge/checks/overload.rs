@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_health::Health;
 use kube::Client;
+use stoa_health::Health;
 use stoa_manifests::client_load::{ClientLoad, ServerLoadList};
 use stoa_manifests::stored_bytes::{NamespaceBytes, StoredBytesList};
 
@@ -139,8 +139,8 @@ fn describe_namespace(usage: &NamespaceBytes) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::codec;
     use serde_json::json;
+    use stoa_manifests::codec;
 
     use super::*;
     use crate::finding::text_of;

@@ -1,8 +1,8 @@
 //! Lists the problems of the servers, for a user who may list the members.
 
-use stoa_health::Health;
 use kube::Client;
 use serde::Deserialize;
+use stoa_health::Health;
 
 use super::server_report;
 use crate::edge::read;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use stoa_health::Health;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
+use serde_json::json;
+use stoa_health::Health;
 use stoa_manifests::kinds::tenant;
 use stoa_manifests::selector::is_empty;
-use serde_json::json;
 
 use super::network::NETWORKING;
 use crate::edge::lister::ScopedLister;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use stoa_health::Health;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::ResourceExt;
 use kube::core::PartialObjectMeta;
+use stoa_health::Health;
 use stoa_manifests::ingress::{BasicAuth, ClientCertificateAuth, IngressSettings, ProblemEffect};
 use stoa_manifests::kinds::Task;
 use stoa_manifests::wire::{

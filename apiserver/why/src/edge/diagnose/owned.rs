@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
+use serde::de::DeserializeOwned;
 use stoa_manifests::kinds::{Task, TaskGroup};
 use stoa_manifests::lifecycle::TaskState;
-use serde::de::DeserializeOwned;
 
 use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};
 use crate::edge::read;

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
+use serde::de::DeserializeOwned;
 use stoa_manifests::kinds::{Task, VolumeObject};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::storage::{self, VOLUME_NAMESPACE};
-use serde::de::DeserializeOwned;
 
 use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};
 use crate::edge::read::{self, ReadResult, error_text};

@@ -1,8 +1,8 @@
 //! Follows admission webhooks to the endpoints of their Services.
 
-use stoa_health::Health;
 use k8s_openapi::api::admissionregistration::v1::ServiceReference;
 use k8s_openapi::api::core::v1::Service;
+use stoa_health::Health;
 
 use super::Diagnosis;
 use crate::edge::read::{ReadResult, error_text};

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{Reservation, Task, TaskStatus};
 use stoa_manifests::resources::ResourceList;
-use serde::{Deserialize, Serialize};
 
 use crate::queue_listing::items::scalars;
 

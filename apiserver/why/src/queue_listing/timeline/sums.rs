@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use stoa_manifests::resources::{ResourceList, Resources};
 use serde::{Deserialize, Serialize};
+use stoa_manifests::resources::{ResourceList, Resources};
 
 use super::span::{TimelineSpan, TimelineSpanType};
 use crate::queue_listing::items::scalars;

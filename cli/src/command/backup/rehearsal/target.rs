@@ -1,10 +1,10 @@
 //! Decides whether a namespace that exists can take a rehearsal. A restore changes no Namespace and no
 //! policy that it finds, so those must isolate the copy already.
 
+use serde_json::Value;
 use stoa_apiserver::backup::export::ExportedObject;
 use stoa_manifests::kinds::namespace_uid::UID_ANNOTATION;
 use stoa_manifests::storage::VOLUME_NAMESPACE;
-use serde_json::Value;
 
 use super::{HOST_ANNOTATIONS, NETWORKING, POLICY_NAME, elements, is_confined};
 

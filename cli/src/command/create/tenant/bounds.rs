@@ -1,9 +1,9 @@
 //! The LimitRange and the ResourceQuota of a new tenant, and their flags.
 
+use serde_json::{Value, json};
 use stoa_manifests::resources::{CPUS, MEM, ResourceList};
 use stoa_manifests::stored_bytes;
 use stoa_objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
-use serde_json::{Value, json};
 
 use super::parse_resources;
 use crate::command::write::key_value;

@@ -11,13 +11,13 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_client::channel::STDIN;
-use stoa_client::pipe::{CHUNK_BYTES, PipeMessage, SendWindow};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, SeekFrom, fstat, seek, stat};
 use rustix::io::{Errno, pread, read, retry_on_intr};
 use rustix::net::{RecvFlags, recv};
 use rustix::stdio::stdin;
+use stoa_client::channel::STDIN;
+use stoa_client::pipe::{CHUNK_BYTES, PipeMessage, SendWindow};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 

@@ -10,9 +10,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use stoa_manifests::kinds::upload::Upload;
-use ring::digest::{SHA256, digest};
+use aws_lc_rs::digest::{SHA256, digest};
 use rustix::fs::{Mode, OFlags};
+use stoa_manifests::kinds::upload::Upload;
 use tar::{Builder, EntryType, Header};
 
 use crate::command::upload::send::ChunkSource;

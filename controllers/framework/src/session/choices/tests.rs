@@ -1,10 +1,10 @@
 //! Rounds in which the allocator's scores show free capacity.
 
+use serde_json::{Value, json};
 use stoa_client::ListWatchUpdate::{Item, Synced};
 use stoa_manifests::accept::PlacementScores;
 use stoa_manifests::codec::from_value;
 use stoa_manifests::kinds::{Framework, TaskSpec, VolumeObject};
-use serde_json::{Value, json};
 
 use super::*;
 use crate::{AcceptRefusal, Round, TaskUnit};

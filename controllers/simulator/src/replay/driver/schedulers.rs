@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_client::FailureStatus;
 use stoa_controllers::core::ScoreScope;
 use stoa_controllers::model::ObjectKey;
+use stoa_framework::FrameworkScheduler;
 use stoa_manifests::accept::PlacementScores;
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
-use serde_json::{Value, json};
-use stoa_framework::FrameworkScheduler;
 
 use super::ReplayDriver;
 use crate::replay::plan::{ReplayPlan, SchedulerModel};

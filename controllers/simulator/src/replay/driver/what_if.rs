@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use serde::Serialize;
+use serde_json::{Value, json};
 use stoa_controllers::event::Event;
 use stoa_controllers::model::{ObjectKey, ResourceType};
 use stoa_controllers::object_cache::RESOURCE_TYPES;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::API_VERSION;
-use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::{ReplayDriver, TIMER_RESOLUTION_MS};
 use crate::replay::ReplayError;

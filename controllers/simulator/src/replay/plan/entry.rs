@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::Deserialize;
+use serde_json::{Value, json};
 use stoa_controllers::model::{ObjectKey, ObjectName};
 use stoa_manifests::codec;
 use stoa_manifests::decode::{ManifestDocument, ManifestProblem, check};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::AbilitySet;
 use stoa_manifests::resources::ResourceList;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::super::duration_range::DurationRange;
 use super::super::job::{GANG_SIZE_MAX, JobTemplate, ReplayJob};

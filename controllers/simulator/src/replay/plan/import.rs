@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::object_cache::RESOURCE_TYPES;
 use stoa_manifests::codec;
@@ -10,8 +12,6 @@ use stoa_manifests::dependency::{After, DependencyState, RequiredEnd, WorkKind};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{AgentPhase, Demand, FrameworkSpec, Scheduler, TaskGroup, TaskSpec};
 use stoa_manifests::lifecycle::TaskState;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 
 use super::ReplayPlan;
 use super::entry::{NAMESPACE, all_abilities};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::duration::Span;
 use stoa_manifests::{codec, names};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::ReplayPlan;
 use super::entry::NAMESPACE;

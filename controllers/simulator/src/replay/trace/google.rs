@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 
 use super::super::job::JobTemplate;
 use super::super::plan::{ReplayPlan, agent, object};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_controllers::model::{ObjectKey, ObjectName};
 use serde_json::{Value, json};
+use stoa_controllers::model::{ObjectKey, ObjectName};
 
 use super::super::job::{JobTemplate, ReplayJob};
 use super::super::plan::ReplayPlan;

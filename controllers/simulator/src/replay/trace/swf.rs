@@ -1,10 +1,10 @@
 //! The Standard Workload Format of the Parallel Workloads Archive. A row is a parallel job. Times
 //! are in seconds, and -1 is an unknown value. Comments above the rows give the cluster's size.
 
+use serde_json::json;
 use stoa_manifests::codec;
 use stoa_manifests::duration::Span;
 use stoa_manifests::resources::ResourceList;
-use serde_json::json;
 
 use super::super::job::{GANG_SIZE_MAX, JobTemplate};
 use super::super::plan::{ReplayPlan, agent};

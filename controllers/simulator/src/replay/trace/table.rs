@@ -3,8 +3,8 @@
 
 use std::io::{self, BufRead};
 
-use stoa_manifests::codec;
 use serde_json::Value;
+use stoa_manifests::codec;
 
 use super::TraceFormat;
 use super::cell::{TraceCell, TraceRow, parse_number};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use serde_json::Result;
 use stoa_client::list_decoder::{ListDecoder, VaryingField, decode_into, utf8};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Task, TaskStatus};
-use serde_json::Result;
 
 use super::{CommonTaskParts, hide_pod_owner, is_retry_pilot};
 use crate::model::from::topology::has_topology;
@@ -150,8 +150,8 @@ impl TaskInParts {
 
 #[cfg(test)]
 mod tests {
-    use stoa_manifests::kinds::PodGang;
     use serde_json::{Value, json};
+    use stoa_manifests::kinds::PodGang;
 
     use super::*;
     use crate::model::ShapeInterner;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use stoa_manifests::resources::{ResourceList, Resources};
 use serde_json::json;
+use stoa_manifests::resources::{ResourceList, Resources};
 
 use super::fit::{BookingFit, holds_and_bookings};
 use crate::evict::reservable_at_start;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::{Value, json};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::kinds::run_table::RunRow;
@@ -11,7 +12,6 @@ use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::{
     ARRAY_MANAGER, IndexSet, JobCancellation, RERUN_ANNOTATION, RERUN_INDEXES_ANNOTATION,
 };
-use serde_json::{Value, json};
 
 use super::pilot::{SimulatedPilot, SimulatedRun, Workload, indexes};
 use crate::array::ArrayController;

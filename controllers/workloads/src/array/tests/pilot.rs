@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde_json::Value;
 use stoa_manifests::kinds::run_table::{RunResult, RunRow, RunTable};
 use stoa_manifests::kinds::{PilotSpec, PilotStatus, RunningIndex};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::IndexSet;
-use serde_json::Value;
 
 /// Returns the duration in milliseconds and the exit code of an index's run.
 pub(super) type Workload = fn(i32, u32) -> (i64, i32);

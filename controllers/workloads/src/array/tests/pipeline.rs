@@ -1,10 +1,10 @@
 //! Dependencies by index, reruns of single indexes, and the limit on failures.
 
+use serde_json::{Value, json};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::{
     AFTER_EACH_ANNOTATION, AFTER_EACH_UIDS_ANNOTATION, RERUN_INDEXES_ANNOTATION,
 };
-use serde_json::{Value, json};
 
 use super::cluster::{HEAD, SimulatedCluster};
 use super::pilot::Workload;

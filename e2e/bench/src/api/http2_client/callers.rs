@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use stoa_harness::{TestError, TestResult};
 use http::StatusCode;
+use stoa_harness::{TestError, TestResult};
 use stoa_http2::streams::Http2StreamMap;
 
 use super::session::Event;

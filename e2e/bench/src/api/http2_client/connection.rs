@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
-use stoa_harness::{TestError, TestResult};
 use http::StatusCode;
-use stoa_http2::frame::Http2ErrorCode;
 use rustix::net::Shutdown;
+use stoa_harness::{TestError, TestResult};
+use stoa_http2::frame::Http2ErrorCode;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::runtime::Handle;

@@ -2,8 +2,8 @@
 
 use std::io::{self, BufRead, Write};
 
-use stoa_harness::{TestError, TestResult};
 use rustls::ClientConnection;
+use stoa_harness::{TestError, TestResult};
 
 pub(super) struct ClientTlsCodec(ClientConnection);
 

@@ -6,8 +6,8 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
-use stoa_manifests::kinds::Task;
 use serde_json::{Value, json};
+use stoa_manifests::kinds::Task;
 
 use super::STEP_TIMEOUT;
 use super::endpoint::NetworkEndpoint;

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddrV4, TcpStream};
 use std::time::Instant;
 
-use stoa_mesos_types::wire::MesosWireFormat;
 use clap::ValueEnum;
 use serde_json::json;
+use stoa_mesos_types::wire::MesosWireFormat;
 
 pub use self::misuse::SharedResource;
 use super::endpoint::{IO_TIMEOUT, NetworkEndpoint};

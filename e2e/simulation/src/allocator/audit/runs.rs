@@ -1,9 +1,9 @@
 //! Audit rule 4: a task has one attempt at a time, and no attempt is replaced before its agent has
 //! been unreachable for long enough.
 
+use serde_json::Value;
 use stoa_manifests::duration::Span;
 use stoa_manifests::lifecycle::{AGENT_LOST, TaskState};
-use serde_json::Value;
 
 use crate::allocator::server::state;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::lifecycle::TaskState;
 use serde_json::Value;
+use stoa_manifests::lifecycle::TaskState;
 
 use super::{ElasticHistory, HistoryResult};
 use crate::allocator::agent_groups::members;

@@ -6,9 +6,9 @@ mod provisioners;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use serde_json::Value;
 use stoa_controllers::model::ObjectKey;
 use stoa_provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
-use serde_json::Value;
 
 use super::{HistoryResult, REPLACE_MS};
 use crate::allocator::agent_groups::{members, registration};

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_controllers::event::Event;
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::time::UnixMillis;
 use stoa_manifests::lifecycle::SPEC_CHANGED;
-use serde_json::{Value, json};
 
 use crate::allocator::ControllerSimulation;
 

@@ -19,8 +19,8 @@ mod scheduler;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_controllers::event::Event;
 use serde_json::{Value, json};
+use stoa_controllers::event::Event;
 
 use super::PromiseCheck;
 use super::cluster::{PromiseCluster, PromiseResult, ensure};

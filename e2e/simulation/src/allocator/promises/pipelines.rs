@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::lifecycle::SPEC_CHANGED;
 use serde_json::{Value, json};
+use stoa_manifests::lifecycle::SPEC_CHANGED;
 
 use super::cluster::{PromiseCluster, PromiseResult, ensure};
 use crate::allocator::rng::ScenarioRng;

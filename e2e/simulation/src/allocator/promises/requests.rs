@@ -1,7 +1,7 @@
 //! The requests that a property sends to the API server. All objects are in one namespace.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::Value;
+use stoa_controllers::model::ObjectKey;
 
 use super::cluster::{PromiseCluster, PromiseResult};
 

@@ -9,10 +9,10 @@
 mod agents;
 mod extreme;
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
 use stoa_manifests::kinds::pool::POOLS_ANNOTATION;
-use serde_json::{Value, json};
 
 use self::agents::TenantAgents;
 use super::PromiseCheck;

@@ -4,17 +4,17 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
 use stoa_apiserver::MemoryApiServer;
 use stoa_client::FailureStatus;
 use stoa_controllers::effect::{BatchResponse, WriteRejection};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::object_cache::RESOURCE_TYPES;
-use jiff::{SignedDuration, Timestamp};
 use stoa_manifests::accept::LaunchVerdict;
 use stoa_manifests::bundle::TransactionVerb::{self, Create, Delete, Patch, Update};
 use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionTarget};
 use stoa_objects::user::{MASTERS, User};
-use serde_json::{Value, json};
 use stoa_simulator::server::{WatchedObjects, key_of, rejection};
 use stoa_store::KeyChange;
 

@@ -1,5 +1,6 @@
 //! Executes scenario commands: object writes, task reports, replies to offers and heartbeats.
 
+use serde_json::{Value, json};
 use stoa_client::FailureStatus;
 use stoa_controllers::core::ScoreScope;
 use stoa_controllers::event::Event;
@@ -8,7 +9,6 @@ use stoa_manifests::accept::PlacementScores;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use stoa_manifests::wire::{HeartbeatAge, HeartbeatAges};
-use serde_json::{Value, json};
 use stoa_simulator::scheduler::SchedulerServer;
 
 use super::ControllerSimulation;

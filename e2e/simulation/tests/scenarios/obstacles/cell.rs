@@ -5,10 +5,10 @@
 
 use std::error::Error;
 
+use serde_json::{Value, json};
 use stoa_client::FailureStatus;
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::accept::RefusalCause;
-use serde_json::{Value, json};
 use stoa_simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario, resources};
 
 use super::ObstacleRow;

@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use bzip2::write::BzEncoder;
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder};
-use stoa_runtime::disk_space::DiskThreshold;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use stoa_runtime::disk_space::DiskThreshold;
 use tar::{Builder, EntryType, Header};
 
 use super::*;

@@ -12,13 +12,13 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use stoa_client::pipe::{MESSAGE_BYTES_MAX, PipeMessage, SendWindow};
-use stoa_manifests::duration::Span;
-use stoa_manifests::kinds::Attach;
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with, recv, send};
 use socket2::{Domain, SockAddr, Socket, Type};
+use stoa_client::pipe::{MESSAGE_BYTES_MAX, PipeMessage, SendWindow};
+use stoa_manifests::duration::Span;
+use stoa_manifests::kinds::Attach;
 
 use self::input::CommandInput;
 use crate::edge::files::run::RunDir;

@@ -11,11 +11,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::thread;
 use std::time::Duration;
 
-use stoa_client::channel::{STDERR, STDOUT};
-use stoa_client::pipe::CHUNK_BYTES;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use stoa_client::channel::{STDERR, STDOUT};
+use stoa_client::pipe::CHUNK_BYTES;
 
 use super::LogWriter;
 use super::attached::AttachedClient;

@@ -6,10 +6,10 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 
-use stoa_manifests::codec;
 use rustix::fs::FlockOperation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use stoa_manifests::codec;
 
 use super::names::{CLAIM, SPEC};
 use super::record_file::{COMMAND_BYTES, CONTAINERS_BYTES, RecordFile};

@@ -8,13 +8,13 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use stoa_manifests::codec;
-use stoa_manifests::kinds::submission::Script;
-use stoa_manifests::kinds::upload::Upload;
 use rustix::io::retry_on_intr;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use rustix::process::{Pid, chdir, getpid, set_child_subreaper, setsid};
 use serde::{Deserialize, Serialize};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::submission::Script;
+use stoa_manifests::kinds::upload::Upload;
 
 use crate::IsolationStep;
 use crate::container_spec::ProcessPlan;

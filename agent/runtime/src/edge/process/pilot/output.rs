@@ -7,11 +7,11 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use stoa_client::pipe::CHUNK_BYTES;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::{ioctl_fionbio, ioctl_fionread};
+use stoa_client::pipe::CHUNK_BYTES;
 
 const PIPE_EVENTS: EventFlags = EventFlags::IN.union(EventFlags::ONESHOT);
 

@@ -9,13 +9,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::rc::Rc;
 
-use stoa_manifests::codec;
-use stoa_manifests::kinds::submission::Script;
 use rustix::io::{Errno, ioctl_fionbio, retry_on_intr};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair,
 };
 use rustix::process::{Signal, WaitOptions, kill_process, waitpid};
+use stoa_manifests::codec;
+use stoa_manifests::kinds::submission::Script;
 
 use super::launcher::{EVENT_BYTES_MAX, IndexEvent, LauncherStage};
 use super::output::IndexOutput;

@@ -6,9 +6,9 @@ mod sandbox;
 use std::io;
 use std::path::Path;
 
-use stoa_manifests::kinds::Volume;
 use rustix::fs::{Mode, OFlags, open, syncfs};
 use rustix::io::Errno;
+use stoa_manifests::kinds::Volume;
 
 use super::SupervisedRun;
 use crate::RunSpec;

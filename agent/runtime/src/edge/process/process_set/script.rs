@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 
-use stoa_manifests::kinds::submission::{Script, TimeLimitSignal};
 use rustix::fs::OFlags;
 use rustix::process::{Pid, kill_process};
+use stoa_manifests::kinds::submission::{Script, TimeLimitSignal};
 
 use super::SupervisedRun;
 use crate::edge::files::run::RunDir;

@@ -2,8 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
-use stoa_manifests::kinds::{MesosRlimit, MesosRlimitResource};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use stoa_manifests::kinds::{MesosRlimit, MesosRlimitResource};
 
 /// The soft limit of the stack under containerd.
 const IMAGE_STACK_BYTES: u64 = 8 << 20;

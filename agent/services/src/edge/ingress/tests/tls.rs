@@ -2,7 +2,7 @@
 
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
 use rustls::HandshakeKind;
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls_pki_types::PrivateKeyDer;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use stoa_apiserver::{Options, Service};
 use kube::api::PostParams;
+use stoa_apiserver::{Options, Service};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use stoa_mesos_types::message::FrameworkInfo;
 use serde_json::json;
+use stoa_mesos_types::message::FrameworkInfo;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! The claims on one host name or port number, in the order in which they were made. A claim is
 //! granted if no earlier one conflicts with it, so removing a claim never takes a name away.
 
-use stoa_manifests::wire::SharedName;
 use serde::{Deserialize, Serialize};
+use stoa_manifests::wire::SharedName;
 
 /// A claim that must wait is not queued behind this many others, so that rivals cannot make the
 /// record too large for its owner to write. It is made again with the next write of its object.

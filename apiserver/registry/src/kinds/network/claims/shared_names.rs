@@ -9,11 +9,11 @@ use bytes::Bytes;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::{Agent, GROUP};
 use stoa_manifests::wire::{SharedName, SharedPort, WAITS_FOR_ANNOTATION, ingress_hosts};
 use stoa_objects::{keys, metadata, object};
-use serde_json::{Value, json};
 
 use super::queue::{NameClaim, NameClaimQueue};
 use super::{SERVICES, ServiceClaim};

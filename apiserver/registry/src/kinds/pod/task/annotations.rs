@@ -2,6 +2,8 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::gpu::GpuSelector;
 use stoa_manifests::kinds::submission::Submission;
@@ -10,8 +12,6 @@ use stoa_manifests::workload::{
     COMPLETION_INDEX_KEY, INDEX_FAILURES_KEY, INDEX_IGNORED_FAILURES_KEY, PEERS_ANNOTATION,
 };
 use stoa_manifests::{codec, names, validate};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use crate::kinds::causes::FieldCauses;
 

@@ -1,13 +1,15 @@
 //! Test fixture: a namespace with a quota, and each way to start work in it.
 
 use jiff::SignedDuration;
+use serde_json::{Value, json};
 use stoa_manifests::kinds::run_history::RunHistory;
-use stoa_manifests::workload::{COMPLETION_INDEX_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL};
+use stoa_manifests::workload::{
+    COMPLETION_INDEX_KEY, JOB_FINALIZER, JOB_NAME_LABEL, JOB_UID_LABEL,
+};
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::managed::field_manager::FieldManager;
 use stoa_objects::user::{MASTERS, User};
 use stoa_objects::{keys, metadata};
-use serde_json::{Value, json};
 
 use crate::admission::quota::displacement_plan::{DisplacementPlan, FullNamespaces};
 use crate::admission::quota::{self, QuotaUsageCache};

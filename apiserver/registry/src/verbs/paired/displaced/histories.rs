@@ -7,12 +7,12 @@ use bytes::Bytes;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use serde_json::json;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::kinds::run_table::RunRow;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_manifests::workload::{JOB_NAME_LABEL, JOB_UID_LABEL, controller_reference, is_array};
 use stoa_objects::{keys, object};
-use serde_json::json;
 
 use crate::admission::quota::task_rows;
 use crate::staged_txn::StagedTxn;

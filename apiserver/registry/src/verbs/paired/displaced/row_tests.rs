@@ -1,12 +1,12 @@
 //! The rows of what gives way.
 
 use kube::ResourceExt;
+use serde_json::json;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::stored_bytes::{FULL_ANNOTATION, QUOTA_ENTRY};
 use stoa_manifests::workload::INDEX_FAILURES_KEY;
 use stoa_objects::keys;
-use serde_json::json;
 
 use super::fixture::{APPLY, CONTROLLER, HistoryFixture, RUN, indexed_job, merged, pod, task};
 use crate::admission::quota::stored_bytes::mark_full;

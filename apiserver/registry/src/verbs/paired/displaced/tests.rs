@@ -1,7 +1,7 @@
 //! What gives way under a full quota, and what never does.
 
-use stoa_objects::keys;
 use serde_json::json;
+use stoa_objects::keys;
 
 use super::fixture::{APPLY, CONTROLLER, HistoryFixture, RUN, indexed_job, merged, pod, task};
 use crate::verbs::admit::fixture::object_write;

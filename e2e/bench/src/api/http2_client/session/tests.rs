@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use http::Method;
-use stoa_http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use stoa_http2::frame::{self, HEADER_BYTES, Http2ErrorCode, Http2FrameHeader};
 
 use super::{CONNECTION_WINDOW, Event, Http2ClientSession, STREAM_WINDOW};
 use crate::api::http2_client::{BenchRequest, JSON};

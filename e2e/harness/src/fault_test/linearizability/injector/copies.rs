@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use stoa_apiserver::VoterCount;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
+use stoa_apiserver::VoterCount;
 use stoa_store::{Txn, TxnOp};
 
 use super::{FAULT_MS, FaultInjector};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use stoa_mesos_types::wire::MesosWireFormat;
 use serde_json::{Value, json};
+use stoa_mesos_types::wire::MesosWireFormat;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use stoa_manifests::kinds::Task;
 use serde_json::json;
+use stoa_manifests::kinds::Task;
 
 use super::load_balancer::ApiLoadBalancer;
 use super::{OutageTimes, poll, webhook};

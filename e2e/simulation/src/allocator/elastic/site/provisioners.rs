@@ -1,9 +1,9 @@
 //! Runs the provisioners: their watches, their commands and their requests.
 
+use serde_json::Value;
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::codec;
 use stoa_provisioner::{HostStatus, LentHost, ProvisionAction, ProvisionEvent};
-use serde_json::Value;
 
 use super::{SimulatedProvisioner, SimulatedSite, SimulatedStart, SiteHost};
 use crate::allocator::agent_groups::members;

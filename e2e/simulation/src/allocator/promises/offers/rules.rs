@@ -1,7 +1,7 @@
 //! Judges the active tasks by the rules that `generate.rs` writes, from the objects alone.
 
-use stoa_manifests::resources::Milli;
 use serde_json::Value;
+use stoa_manifests::resources::Milli;
 
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult, ensure};
 

@@ -1,7 +1,7 @@
 //! Order and placement between two kinds of workload.
 
-use stoa_controllers::txn;
 use serde_json::{Value, json};
+use stoa_controllers::txn;
 
 use super::PairKind;
 use super::scenario::{OCCUPIER, OWN, PairScenario, WAITER};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use stoa_controllers::event::Event;
 use serde_json::{Value, json};
+use stoa_controllers::event::Event;
 
 use super::scheduler::{DemandStyle, OFFER_TIMEOUT_S, REFUSE_S, SimScheduler};
 use super::workload::PairWorkload;

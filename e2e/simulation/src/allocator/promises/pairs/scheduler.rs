@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_controllers::txn;
 use stoa_manifests::accept::RefusalCause;
 use stoa_manifests::resources::Resources;
-use serde_json::{Value, json};
 
 use super::PairKind;
 use super::workload::{PairWorkload, UnitPhase};

@@ -3,9 +3,9 @@
 //! A workload keeps a number of equal *units*. A unit is a Task, a Pod, a gang of two Pods, a
 //! Reservation on one agent, or a task of a framework.
 
+use serde_json::{Value, json};
 use stoa_controllers::txn;
 use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED};
-use serde_json::{Value, json};
 
 use super::PairKind;
 use super::scheduler::{DemandStyle, SimScheduler};

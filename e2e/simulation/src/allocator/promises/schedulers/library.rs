@@ -1,9 +1,9 @@
 //! `LibraryScheduler`: the instances of a scheduler on the library, with their Lease and their deaths.
 
+use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 use stoa_controllers::model::ObjectKey;
 use stoa_manifests::kinds::framework::ReleaseReason;
-use serde_json::Value;
 use stoa_simulator::scheduler::{
     LEASE_DURATION_S, SchedulerServer, SimulatedScheduler, UnusedOffers, scheduler_lease,
 };

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::json;
-use stoa_simulator::scheduler::SimulatedScheduler;
 use stoa_framework::{AcceptRefusal, FrameworkScheduler, ResourceExt, Round};
+use stoa_simulator::scheduler::SimulatedScheduler;
 
 use super::generate::{AgentSet, IdleNeighbour};
 use super::library::LibraryScheduler;

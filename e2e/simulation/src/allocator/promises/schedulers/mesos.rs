@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use serde_json::{Value, json};
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
 use stoa_manifests::codec;
 use stoa_mesos_master::{AcceptFailure, AcceptSubmission};
-use serde_json::{Value, json};
 use stoa_simulator::scheduler::SchedulerServer;
 
 use super::world::TaskBacklog;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::{Value, json};
 use stoa_client::ListWatchUpdate;
 use stoa_controllers::event::Event;
 use stoa_controllers::txn;
 use stoa_manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
-use serde_json::{Value, json};
 
 use super::library::LibraryScheduler;
 use super::mesos::MesosScheduler;

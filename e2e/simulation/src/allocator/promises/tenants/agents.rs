@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use stoa_controllers::event::Event;
 use stoa_controllers::model::ObjectKey;
 use stoa_controllers::txn;
 use stoa_manifests::codec;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::lifecycle::{self, KILL_REQUESTED, SPEC_CHANGED, TaskState};
-use serde_json::{Value, json};
 
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult};
 use crate::allocator::server::{key_of, state};

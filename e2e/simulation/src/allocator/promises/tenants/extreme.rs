@@ -1,8 +1,8 @@
 //! The requests of the extreme tenant. It uses what the role `admin` allows in its namespace. The server
 //! refuses some of them.
 
-use stoa_controllers::model::ObjectKey;
 use serde_json::{Value, json};
+use stoa_controllers::model::ObjectKey;
 
 use super::{AGENT_CPUS, EXTREME, TenantScenario};
 use crate::allocator::promises::cluster::PromiseResult;

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind, PipeReader, PipeWriter, Write};
 use std::os::fd::OwnedFd;
 
-use stoa_client::pipe::{CHUNK_BYTES, PipeChunk, WINDOW_BYTES};
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::{ioctl_fionbio, ioctl_fionread};
+use stoa_client::pipe::{CHUNK_BYTES, PipeChunk, WINDOW_BYTES};
 
 /// No event reports a read from a pipe that is not full, so the pipe is checked with this backoff.
 const CHECK_MIN_MS: u64 = 1;

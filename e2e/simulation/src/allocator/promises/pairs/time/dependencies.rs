@@ -1,7 +1,7 @@
 //! Dependants whose parents are created, end and are deleted in any order.
 
-use stoa_manifests::dependency::RequiredEnd;
 use serde_json::{Value, json};
+use stoa_manifests::dependency::RequiredEnd;
 
 use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult, ensure};
 use crate::allocator::promises::pairs::PairKind;

@@ -1,8 +1,8 @@
 //! Reservations with a start, among two kinds of workload.
 
-use stoa_controllers::txn;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use stoa_controllers::txn;
 
 use crate::allocator::promises::cluster::{GRACE_S, PromiseResult, ensure};
 use crate::allocator::promises::pairs::scenario::{MARGIN_S, OCCUPIER, PairScenario};
