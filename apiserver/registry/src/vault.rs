@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use stoa_store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 
-use aws_lc_rs::KeyRing;
+use ring::KeyRing;
 use roots::RootKeys;
 use seal::{DataKey, SECRET_BYTES};
 use stoa_objects::keys;

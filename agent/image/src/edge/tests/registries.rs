@@ -157,7 +157,11 @@ fn private_ca() -> (String, TlsAcceptor) {
     let own = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let chain = vec![own.signed_by(&key, &ca).unwrap().der().clone()];
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let config = config.with_single_cert(chain, key).unwrap();
     (ca.pem(), TlsAcceptor::from(Arc::new(config)))
 }

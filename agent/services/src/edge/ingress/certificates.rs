@@ -32,7 +32,7 @@ pub(super) fn config(
 ) -> ServerConfig {
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
+        .expect("the provider supports the default versions")
         .with_client_cert_verifier(clients)
         .with_cert_resolver(context);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -52,10 +52,10 @@ impl ResolvesServerCert for IngressContext {
 pub(super) fn certified_key(data: &ConfigData) -> Result<CertifiedKey, &'static str> {
     let chain = pem_objects::<CertificateDer<'static>>(data, "tls.crt");
     let chain = chain.ok_or("tls.crt must hold certificates in PEM, of at most 64 KiB")?;
-    if contains(pem_text(data, "tls.key"), b"ENCRYPTED") {
+    if pem_text(data, "tls.key").contains("ENCRYPTED") {
         return Err("tls.key is encrypted; remove its passphrase with `openssl pkey`");
     }
-    let key = PrivateKeyDer::from_pem_slice(pem_text(data, "tls.key")).ok();
+    let key = PrivateKeyDer::from_pem_slice(pem_text(data, "tls.key").as_bytes()).ok();
     let key = key.ok_or("tls.key must hold a private key in PEM")?;
     let signer = sign::any_supported_type(&key)
         .ok()

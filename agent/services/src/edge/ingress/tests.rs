@@ -114,7 +114,11 @@ impl IngressRig {
         *lock(&self.cluster.secret) = json!({"type": "changed", "version": version, "data": data});
         let mut roots = RootCertStore::empty();
         roots.add(issued.cert.der().clone()).unwrap();
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let builder = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
         let mut config = builder.with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
         Arc::new(config).into()

@@ -8,7 +8,7 @@ use rustls::client::{
     WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name,
 };
 use rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
 };
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -69,12 +69,12 @@ impl ServerTrust {
     /// Starts a client's configuration.
     ///
     /// # Panics
-    /// Never: ring supports the default versions of TLS.
+    /// Never: aws-lc-rs supports the default versions of TLS.
     #[must_use]
     pub fn into_builder(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
         ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
+            .expect("the provider supports the default versions")
             .dangerous()
             .with_custom_certificate_verifier(self.0)
     }

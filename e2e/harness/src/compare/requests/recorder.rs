@@ -33,7 +33,9 @@ impl RecordingWebhook {
     pub(super) async fn start() -> TestResult<Self> {
         let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-        let tls = rustls::ServerConfig::builder()
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let tls = rustls::ServerConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(vec![issued.cert.der().clone()], key.into())?;
         let acceptor = TlsAcceptor::from(Arc::new(tls));

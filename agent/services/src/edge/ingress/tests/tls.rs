@@ -32,7 +32,10 @@ fn clients(ca: &TestIssuer, own: Option<&(rcgen::Certificate, KeyPair)>) -> [Tls
     [&TLS12, &TLS13].map(|version| {
         let mut roots = RootCertStore::empty();
         roots.add(ca.der().clone()).unwrap();
-        let builder = ClientConfig::builder_with_protocol_versions(&[version]);
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let builder = ClientConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&[version])
+            .unwrap();
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();
         if let Some((certificate, key)) = own {
             let key =
