@@ -117,6 +117,12 @@ pub struct RunContainers {
 }
 
 impl RunContainers {
+    /// Returns the containers whose success is the run's.
+    pub(crate) fn main_containers(&self) -> impl Iterator<Item = &RunContainer> {
+        let all = self.containers.iter();
+        all.filter(|container| container.role == ContainerRole::Main)
+    }
+
     /// Returns the `localhostProfile` names, for [`PreparedResources::profiles`]. Each name is a
     /// path within the agent's seccomp directory. Names that would escape that directory are
     /// skipped.

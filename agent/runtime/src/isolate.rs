@@ -10,6 +10,7 @@ mod expand;
 mod files;
 pub(crate) mod gpus;
 mod mesos;
+mod mounts;
 mod namespace_user;
 mod pilot;
 mod pod;

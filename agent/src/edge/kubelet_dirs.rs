@@ -7,12 +7,15 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
+use rustix::io::Errno;
+use rustix::mount::{
+    MountPropagationFlags, UnmountFlags, mount_bind_recursive, mount_change, unmount,
+};
 use sha2::{Digest, Sha256};
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::kernel::host;
 
-use crate::volume::is_shared;
+use crate::volume::{is_shared, mounts_of_device};
 
 pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
 
@@ -194,6 +197,31 @@ pub(crate) fn ensure_shared() -> io::Result<()> {
         )?;
     }
     Ok(())
+}
+
+/// Removes the mounts of an image's file system, which would prevent its repair.
+pub(crate) fn unmount_device(device: u64) -> io::Result<()> {
+    let Ok(pods) = fs::canonicalize(Path::new(KUBELET_DIR).join("pods")) else {
+        return Ok(());
+    };
+    let number = format!(
+        "{}:{}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    );
+    for point in mounts_of_device(&fs::read("/proc/self/mountinfo")?, &number, &pods) {
+        unbind(&point)?;
+        // This detaches the copies of the mount in other mount namespaces.
+        let _removed_with_the_pod = fs::remove_dir(point);
+    }
+    Ok(())
+}
+
+pub(crate) fn unbind(target: &Path) -> io::Result<()> {
+    match unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+        Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[cfg(test)]

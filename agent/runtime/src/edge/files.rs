@@ -3,6 +3,7 @@
 pub mod data_dir;
 pub mod deleted_pods;
 pub mod kept_runs;
+pub mod results;
 pub mod run;
 pub mod running_runs;
 

@@ -18,4 +18,5 @@ pub mod resolve;
 pub mod rootless;
 pub mod selinux;
 pub mod signals;
+pub mod stat_file;
 pub mod subordinate_ids;

@@ -3,7 +3,9 @@
 
 mod account_uid;
 pub mod cgroup;
+mod claimant;
 mod container;
+mod descendants;
 pub mod downtime;
 mod enter;
 mod exit_status;
@@ -32,7 +34,7 @@ mod spawn;
 mod steps;
 pub mod stop_all;
 pub mod supervise;
+mod supervisor_output;
 pub mod usage;
 
 pub use self::namespace_user::{Login, use_login};
-pub use self::process_set::sync_result_files;

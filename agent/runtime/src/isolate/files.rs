@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use super::mounts::{mask_except_sandbox, mount, writable};
 use super::privileges::ContainerPrivileges;
 use super::{PlanContext, namespace_user};
 use crate::HostFeatures;
@@ -42,10 +43,6 @@ const READ_ONLY_PATHS: [&str; 5] = [
 
 /// Host files that are mounted into a container that has an image and uses the host network.
 pub(crate) const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
-
-/// Size of the tmpfs that hides the agent's data directory. It only holds the sandbox's parent
-/// directories.
-pub(super) const MASK_TMPFS_BYTES: u64 = 64 << 10;
 
 impl PlanContext<'_> {
     /// Returns the process's root file system, or `None` if the process uses the host's file system
@@ -290,31 +287,4 @@ fn image_volumes(image: &UnpackedImage, mounts: &[RootfsMount]) -> Vec<PathBuf> 
     let paths: BTreeSet<PathBuf> = paths.map(|path| Path::new("/").join(path)).collect();
     let is_visible = |path: &PathBuf| mounts.iter().all(|mount| !path.starts_with(&mount.at));
     paths.into_iter().filter(is_visible).collect()
-}
-
-/// Returns the mounts that hide everything in the directory `hidden` except the sandbox.
-pub(super) fn mask_except_sandbox(hidden: Option<&Path>, sandbox: &Path) -> Vec<RootfsMount> {
-    let cover = hidden.map(|hidden| {
-        mount(
-            hidden,
-            MountSource::Tmpfs {
-                bytes: MASK_TMPFS_BYTES,
-            },
-        )
-    });
-    cover
-        .into_iter()
-        .chain([mount(sandbox, writable(sandbox))])
-        .collect()
-}
-
-pub(super) fn mount(at: impl Into<PathBuf>, source: MountSource) -> RootfsMount {
-    RootfsMount {
-        at: at.into(),
-        source,
-    }
-}
-
-fn writable(path: &Path) -> MountSource {
-    MountSource::Bind(BindMount::from_path(path))
 }

@@ -3,7 +3,7 @@
 use stoa_manifests::kinds::MesosContainer;
 
 use super::PlanContext;
-use super::files::mask_except_sandbox;
+use super::mounts::mask_except_sandbox;
 use crate::confine::HostAccount;
 use crate::confine::rootfs::MountTree;
 use crate::confine::{IsolationStep, ProcessIdentity, capability};

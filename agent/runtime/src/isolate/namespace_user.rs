@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::PlanContext;
-use super::files::{mask_except_sandbox, mount};
+use super::mounts::{mask_except_sandbox, mount};
 use super::private_dirs::SharedMemory;
 use crate::confine;
 use crate::confine::rootfs::{BindMount, MountSource, MountTree, RootfsMount};

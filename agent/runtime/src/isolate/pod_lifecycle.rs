@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{HTTPGetAction, LifecycleHandler};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::PlanContext;
-use super::files::mount;
+use super::mounts::mount;
 use crate::confine::rootfs::{BindMount, MountSource, MountTree};
 use crate::confine::{HostFeatures, IsolationStep};
 use crate::container_spec::{HookAction, HttpHook, ProcessPlan, RunContainer};

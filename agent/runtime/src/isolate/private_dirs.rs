@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::files::mount;
+use super::mounts::mount;
 use crate::PrivateDirs;
 use crate::confine::rootfs::{BindMount, MountSource, RootfsMount};
 

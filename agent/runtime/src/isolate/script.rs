@@ -8,7 +8,7 @@ use stoa_manifests::kinds::submission::{Script, expand_file_pattern};
 
 use super::PlanContext;
 use super::expand::expand;
-use super::files::mount;
+use super::mounts::mount;
 use crate::confine::rootfs::{BindMount, MountSource, RootfsMount};
 use crate::container_spec::RunContainer;
 use crate::script::{

@@ -8,7 +8,7 @@ use stoa_manifests::kinds::Volume;
 
 use super::PlanContext;
 use super::expand::expand;
-use super::files::{MASK_TMPFS_BYTES, mount};
+use super::mounts::{MASK_TMPFS_BYTES, mount};
 use super::privileges::ContainerPrivileges;
 use crate::confine::rootfs::{BindMount, MountSource, RootfsMount};
 

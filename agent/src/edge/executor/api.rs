@@ -16,7 +16,7 @@ use stoa_mesos_listener::{
 use stoa_mesos_types::wire::{self, MesosMessageType, MesosWireFormat};
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use stoa_runtime::edge::process::{follow, sync_result_files};
+use stoa_runtime::edge::files::results::sync_result_files;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tracing::debug;
@@ -166,7 +166,8 @@ impl ExecutorApiState {
     async fn sync_results(&self, run: &RunId) -> Result<(), String> {
         let dir = self.data_dir.run(run);
         let synced = spawn_blocking(move || {
-            let spec = follow::spec_or_default(&dir)
+            let spec = dir
+                .spec_or_default()
                 .map_err(|error| format!("the volumes cannot be found: {error}"))?;
             sync_result_files(&dir, &spec)
         });

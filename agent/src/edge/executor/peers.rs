@@ -9,7 +9,7 @@ use stoa_mesos_listener::MesosRequest;
 use stoa_mesos_listener::owner::{self, ConnectionOrigin, ProcessId, SocketHolder, SocketOwner};
 use stoa_runtime::RunId;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
-use stoa_runtime::edge::process::{cgroup, follow};
+use stoa_runtime::edge::process::cgroup;
 use tokio::task::spawn_blocking;
 
 use super::lock;
@@ -85,7 +85,7 @@ impl PeerResolver {
 }
 
 fn cgroup_pids(data_dir: &AgentDataDir, run: &RunId) -> Vec<i32> {
-    let spec = follow::spec_or_default(&data_dir.run(run)).unwrap_or_default();
+    let spec = data_dir.run(run).spec_or_default().unwrap_or_default();
     let cgroups = spec.cgroups.iter();
     cgroups.flat_map(|group| cgroup::pids(group)).collect()
 }

@@ -6,7 +6,6 @@ use stoa_runtime::container_spec::{ContainerRole, RunContainer};
 use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::files::segments::MAIN_PROCESS;
-use stoa_runtime::edge::process::follow::spec_or_default;
 
 /// Returns the name of the requested container, or of the first main container if the request names
 /// none. Also works before the run has started.
@@ -14,7 +13,7 @@ use stoa_runtime::edge::process::follow::spec_or_default;
 /// # Errors
 /// The run has no such container, or its records cannot be read.
 pub(crate) fn resolve_name(dir: &RunDir, named: Option<&str>) -> io::Result<String> {
-    let pod = spec_or_default(dir)?.container_spec;
+    let pod = dir.spec_or_default()?.container_spec;
     choose(&pod.unwrap_or_default().containers, named).map_err(io::Error::other)
 }
 
@@ -29,7 +28,7 @@ pub(crate) fn resolve_log(
     previous: bool,
 ) -> io::Result<(String, Option<LogInstance>)> {
     let name = resolve_name(dir, named)?;
-    let spec = spec_or_default(dir)?;
+    let spec = dir.spec_or_default()?;
     if !spec.policy().has_instance_streams {
         return Ok((name, None));
     }

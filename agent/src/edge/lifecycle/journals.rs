@@ -8,7 +8,6 @@ use std::time::Duration;
 use stoa_runtime::edge::files::journal::{JournalReader, journal_path};
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::kernel::inotify::FileWatcher;
-use stoa_runtime::edge::process::follow;
 use stoa_runtime::pilot::{IndexRunId, JournalUpdate};
 use stoa_runtime::{RunId, RunSpec, StopReason};
 use tokio::sync::mpsc;
@@ -89,7 +88,7 @@ pub(crate) fn read_ended_pilot(dir: &RunDir) -> Option<RunNote> {
     if !has_journal(dir) {
         return None;
     }
-    let spec = follow::spec_or_default(dir);
+    let spec = dir.spec_or_default();
     // After a reboot, the reader itself leaves out the ends that cannot be trusted.
     let read = spec.and_then(|spec| JournalCursor::new(dir.clone(), spec).read());
     read.unwrap_or_else(|error| Some(fault(&error)))

@@ -5,7 +5,6 @@ use std::io;
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::files::unless_corrupt;
 use stoa_runtime::edge::kernel::clock;
-use stoa_runtime::edge::process::follow;
 
 use crate::edge::probe;
 use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
@@ -27,7 +26,7 @@ pub(super) fn load_without_plans(dir: &RunDir) -> io::Result<LifecycleRecords> {
         directives.boot_id = boot_id;
     }
     Ok(LifecycleRecords {
-        spec: follow::spec_or_default(dir)?,
+        spec: dir.spec_or_default()?,
         prepared: unless_corrupt(dir.prepared())?.flatten(),
         plans: Vec::new(),
         directives,

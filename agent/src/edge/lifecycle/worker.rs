@@ -125,7 +125,9 @@ pub(super) async fn run(
 /// Returns whether the run has no supervisor, and fails instead of waiting for its host.
 fn fails_unstarted(dir: &RunDir) -> bool {
     matches!(dir.read_claim(), Ok(None))
-        && follow::spec_or_default(dir).is_ok_and(|spec| !spec.policy().retries_preparation)
+        && dir
+            .spec_or_default()
+            .is_ok_and(|spec| !spec.policy().retries_preparation)
 }
 
 fn unwritable(error: &io::Error) -> ExitCause {

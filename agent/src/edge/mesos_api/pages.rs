@@ -9,7 +9,7 @@ use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM};
 use stoa_mesos_listener::text;
 use stoa_mesos_types::{amounts, status};
 use stoa_runtime::edge::kernel::clock;
-use stoa_runtime::edge::process::usage::{field, read_or_empty};
+use stoa_runtime::edge::kernel::stat_file::{field, read_or_empty};
 
 use super::statistics::ContainerReport;
 use super::{AgentView, ApiResult, MesosAgentApi};

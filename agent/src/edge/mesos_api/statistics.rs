@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use stoa_manifests::resources::{CPUS, MEM};
 use stoa_mesos_types::amounts;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
+use stoa_runtime::edge::kernel::stat_file::{field, read_or_empty};
 use stoa_runtime::edge::kernel::{clock, procs};
 use stoa_runtime::edge::process::cgroup;
-use stoa_runtime::edge::process::usage::{field, read_or_empty};
 use tokio::task::spawn_blocking;
 
 use super::{AgentView, MesosAgentApi};

@@ -24,7 +24,7 @@ fn migrate(data_dir: &AgentDataDir) -> io::Result<()> {
         {
             continue;
         }
-        let spec = follow::spec_or_default(&run)?;
+        let spec = run.spec_or_default()?;
         let Some(containers) = &spec.container_spec else {
             continue;
         };

@@ -25,7 +25,7 @@ pub(super) fn list_runs(data_dir: &AgentDataDir) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for run in runs_with_file(data_dir, "claim")? {
         if has_old_supervisor(&run)? {
-            let spec = follow::spec_or_default(&run)?;
+            let spec = run.spec_or_default()?;
             let id = run.path().file_name().unwrap_or_default().display();
             names.push(format!("{}/{} ({id})", spec.namespace, spec.name));
         }

@@ -273,7 +273,7 @@ impl EffectRunner {
         supervisor: &mut follow::Supervisor,
     ) -> Result<io::Result<()>, String> {
         let dir = self.data_dir.run(id);
-        let spec = || follow::spec_or_default(&dir).unwrap_or_default();
+        let spec = || dir.spec_or_default().unwrap_or_default();
         let what = || {
             let spec = spec();
             let plan = dir.plans().ok().flatten().into_iter().flatten().next();
@@ -393,7 +393,7 @@ impl EffectRunner {
 
     /// Whether the run is a pilot that has started, but could not start an index.
     fn is_pilot_refusal(&self, id: &RunId, cause: &ExitCause) -> bool {
-        let spec = || follow::spec_or_default(&self.data_dir.run(id));
+        let spec = || self.data_dir.run(id).spec_or_default();
         cause.start_failure().is_some() && spec().is_ok_and(|spec| spec.is_pilot())
     }
 

@@ -40,7 +40,7 @@ pub(super) async fn run(
     };
     let outputs = outputs.into_iter();
     let outputs = outputs.map(|(channel, log)| copy_output(channel, log.into_parts(), conn));
-    let spec = follow::spec_or_default(&session.dir).unwrap_or_default();
+    let spec = session.dir.spec_or_default().unwrap_or_default();
     let is_pod = spec.policy().reports_as_kubelet;
     // As under containerd, the session outlives its input only if that closes the container's stdin.
     let name = session.process_name(streams.container.as_deref()).ok();
@@ -139,7 +139,7 @@ fn open_stdin(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
         return Err(io::Error::new(ErrorKind::NotFound, message));
     }
     let sender = pipe::OpenOptions::new().open_sender(path)?;
-    if follow::spec_or_default(dir)?.policy().has_instance_streams {
+    if dir.spec_or_default()?.policy().has_instance_streams {
         // With `stdinOnce`, the supervisor now closes its own end, so that the container reaches EOF
         // when this one is closed.
         File::create(dir.attach_marker(process))?;

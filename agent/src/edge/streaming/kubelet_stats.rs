@@ -15,8 +15,8 @@ use stoa_runtime::container_spec::NetworkMode;
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::disk_space;
 use stoa_runtime::edge::files::output::instances::LogInstances;
+use stoa_runtime::edge::kernel::stat_file::{field, read_or_empty};
 use stoa_runtime::edge::process::cgroup;
-use stoa_runtime::edge::process::usage::{field, read_or_empty};
 use tokio::task::spawn_blocking;
 
 use super::{StreamingState, usage};

@@ -10,8 +10,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustix::io::Errno;
-use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
+use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use stoa_manifests::kinds::Volume;
 use stoa_runtime::RunId;
 use stoa_runtime::container_spec::SHM_VOLUME;
@@ -19,8 +18,8 @@ use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use tracing::warn;
 
 use super::PersistentVolumes;
-use crate::edge::kubelet_dirs;
-use crate::volume::{is_secret, mounts_of_device};
+use crate::edge::kubelet_dirs::{self, unbind};
+use crate::volume::is_secret;
 
 const RECORDS: &str = "pod-dirs";
 
@@ -143,24 +142,6 @@ pub(super) fn remove_all(data_dir: &AgentDataDir) -> io::Result<()> {
         .try_for_each(|id| remove(data_dir, id))
 }
 
-/// Removes the mounts of an image's file system, which would prevent its repair.
-pub(super) fn unmount_device(device: u64) -> io::Result<()> {
-    let Ok(pods) = fs::canonicalize(Path::new(kubelet_dirs::KUBELET_DIR).join("pods")) else {
-        return Ok(());
-    };
-    let number = format!(
-        "{}:{}",
-        rustix::fs::major(device),
-        rustix::fs::minor(device)
-    );
-    for point in mounts_of_device(&fs::read("/proc/self/mountinfo")?, &number, &pods) {
-        unbind(&point)?;
-        // This detaches the copies of the mount in other mount namespaces.
-        let _removed_with_the_pod = fs::remove_dir(point);
-    }
-    Ok(())
-}
-
 fn remove(data_dir: &AgentDataDir, id: &RunId) -> io::Result<()> {
     let records = records_of(data_dir, id);
     if !fs::exists(&records)? {
@@ -228,11 +209,4 @@ fn ensure_bound(source: &Path, target: &Path) -> io::Result<()> {
         mount_change(target, MountPropagationFlags::PRIVATE)?;
     }
     Ok(())
-}
-
-fn unbind(target: &Path) -> io::Result<()> {
-    match unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-        Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
 }

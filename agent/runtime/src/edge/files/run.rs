@@ -179,6 +179,11 @@ impl RunDir {
         self.read(SPEC)
     }
 
+    /// Reads the checkpoint. Returns an empty spec if it is missing or corrupt.
+    pub fn spec_or_default(&self) -> io::Result<RunSpec> {
+        Ok(unless_corrupt(self.spec())?.flatten().unwrap_or_default())
+    }
+
     fn has_spec(&self) -> io::Result<bool> {
         Ok(unless_corrupt(self.spec())?.flatten().is_some())
     }

@@ -1,9 +1,10 @@
-//! Reads process information from `/proc`.
+//! Reads process information from `/proc`, and kills processes by PID.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 
 use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The fields of `/proc/PID/stat` that the agent uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,6 +144,13 @@ pub(crate) fn file_locks_limit(pid: i32) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let (_, columns) = limits.split_once("Max file locks")?;
     columns.split_whitespace().next()?.parse().ok()
+}
+
+/// Sends SIGKILL to each of these processes.
+pub(crate) fn kill_all(pids: &[i32]) {
+    for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
+        let _already_gone = kill_process(pid, Signal::KILL);
+    }
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub(super) use self::restore::enter;
 pub(super) use self::sessions::{SessionWatch, prevent_sessions};
 use stoa_manifests::kinds::agent::{NO_CPU_LIMIT, NO_MEMORY_LIMIT};
 
+use crate::edge::kernel::procs;
 use crate::{CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, settings};
 
 /// The name of the cgroup that holds the parent cgroups of all agents.
@@ -172,17 +173,6 @@ impl Cgroups {
     /// Returns the agent's parent cgroup under the first controller.
     pub(super) fn parent(&self) -> Option<&Path> {
         self.parents.first().map(|(_, _, parent)| parent.as_path())
-    }
-
-    /// Removes the agent's parent cgroups if they are empty.
-    pub fn close(&self) {
-        if let Some(parent) = self.parent() {
-            super::freezer::remove_leftovers(parent);
-        }
-        self.reconcile_namespaces();
-        for (_, _, parent) in &self.parents {
-            let _occupied = fs::remove_dir(parent);
-        }
     }
 
     /// Returns leftover cgroups: those whose run is unknown according to `is_known`.
@@ -412,7 +402,7 @@ pub(crate) fn destroy(cgroups: &[PathBuf]) {
             continue;
         }
         for attempt in 0..REMOVE_TRIES {
-            super::kill::kill_all(&own_pids(cgroup));
+            procs::kill_all(&own_pids(cgroup));
             match fs::remove_dir(cgroup) {
                 Err(e) if e.kind() != ErrorKind::NotFound && attempt + 1 < REMOVE_TRIES => {
                     destroy_children(cgroup);
@@ -428,7 +418,7 @@ pub(crate) fn destroy(cgroups: &[PathBuf]) {
 /// processes before each removal.
 fn destroy_children(cgroup: &Path) {
     for inner in subtree(cgroup).iter().skip(1).rev() {
-        super::kill::kill_all(&own_pids(inner));
+        procs::kill_all(&own_pids(inner));
         let _occupied = fs::remove_dir(inner);
     }
 }

@@ -10,6 +10,7 @@ use super::cgroup::OomWatch;
 use super::exit_status::ProcessExit;
 use super::{cgroup, kill, program};
 use crate::container_spec::{ProcessPlan, ProcessRecord};
+use crate::edge::kernel::procs;
 use crate::edge::kernel::signals;
 use crate::program::{NOT_EXECUTABLE, NOT_FOUND};
 use crate::script::ScriptRequest;
@@ -123,7 +124,7 @@ impl SupervisedContainer {
     /// Sends SIGKILL, which also kills everything in the container's PID namespace.
     pub(super) fn kill(&self) {
         if let Some(process) = &self.process {
-            kill::kill_all(&[process.pid.as_raw_nonzero().get()]);
+            procs::kill_all(&[process.pid.as_raw_nonzero().get()]);
         }
     }
 }

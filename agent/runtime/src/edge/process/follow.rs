@@ -9,20 +9,20 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
+use super::claimant::{claimant_pidfd, signal_supervisor};
 use super::reuse::IdleSupervisor;
 use super::{cgroup, freezer, kill};
 use crate::edge::files::run::{RUN_STATE_FILES, RunClaim, RunDir};
-use crate::edge::files::{unless_corrupt, unless_disk_full};
+use crate::edge::files::unless_disk_full;
+use crate::edge::kernel::clock;
 use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::kernel::readonly_exe::ReadOnlyExe;
 use crate::edge::kernel::ready::PollableFd;
-use crate::edge::kernel::{clock, procs};
-use crate::{DowntimeCause, ExitCause, RunExit, RunSpec, Started, StopReason, lost_exit};
+use crate::{DowntimeCause, ExitCause, RunExit, Started, StopReason, lost_exit};
 
 /// A supervisor started by this agent process.
 #[derive(Debug)]
@@ -176,34 +176,6 @@ pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Op
     }
 }
 
-/// Opens a pidfd for the supervisor that claimed the run, if that supervisor is alive.
-///
-/// Liveness is tested twice. The first test skips a PID that now belongs to a thread or to another
-/// user, because `pidfd_open` would fail for it. The second test, after the open, guards against
-/// PID reuse.
-fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
-    if !claim.names_supervisor() {
-        return Ok(None);
-    }
-    let Some(pid) = Pid::from_raw(claim.pid) else {
-        return Ok(None);
-    };
-
-    if !procs::is_alive(claim.pid, claim.ticks)? {
-        return Ok(None);
-    }
-    let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
-        Ok(descriptor) => descriptor,
-        // Depending on the kernel, a process that is being reaped gives ESRCH, EINVAL or ENOENT.
-        Err(Errno::SRCH) => return Ok(None),
-        Err(_) if !procs::is_alive(claim.pid, claim.ticks)? => return Ok(None),
-        // An error such as EMFILE does not mean that the supervisor has exited.
-        Err(e) => return Err(e.into()),
-    };
-    let is_alive = procs::is_alive(claim.pid, claim.ticks)?;
-    Ok(is_alive.then_some(descriptor))
-}
-
 /// Returns true while the supervisor that claimed the run is alive.
 pub fn is_supervised(claim: &RunClaim) -> io::Result<bool> {
     Ok(claimant_pidfd(claim)?.is_some())
@@ -227,18 +199,6 @@ pub fn interrupt_supervisor(dir: &RunDir) -> io::Result<()> {
     signal_supervisor(dir, Signal::TERM)
 }
 
-/// The signal is sent before the supervisor can release the run, so it never reaches another run.
-pub(super) fn signal_supervisor(dir: &RunDir, signal: Signal) -> io::Result<()> {
-    dir.while_unchanged(|| {
-        let claim = dir.read_claim()?;
-        let descriptor = claim.as_ref().map(claimant_pidfd).transpose()?.flatten();
-        match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, signal)) {
-            None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
-            Some(Err(e)) => Err(e.into()),
-        }
-    })
-}
-
 async fn wait_until_readable(descriptor: OwnedFd) -> io::Result<()> {
     PollableFd::new(descriptor)?.readable().await
 }
@@ -256,11 +216,11 @@ pub fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<Option<
     if let Some(end) = dir.exit()? {
         // The process that records the exit of a started run has removed its cgroups before.
         if end.started_us.is_none() {
-            cgroup::destroy(&spec_or_default(dir)?.cgroups);
+            cgroup::destroy(&dir.spec_or_default()?.cgroups);
         }
         return Ok(Some(end));
     }
-    let spec = spec_or_default(dir)?;
+    let spec = dir.spec_or_default()?;
     let now_us = clock::now_us();
     let end = match claim {
         None => {
@@ -298,14 +258,9 @@ pub fn forbid_start(dir: &RunDir) -> io::Result<bool> {
     if dir.read_claim()?.is_some_and(|claim| !claim.forbids) {
         return Ok(false);
     }
-    let spec = spec_or_default(dir)?;
+    let spec = dir.spec_or_default()?;
     cgroup::destroy(&spec.cgroups);
     dir.remove_checkpoint().map(|()| true)
-}
-
-/// Reads a run's checkpointed spec. Returns an empty spec if it is missing or corrupt.
-pub fn spec_or_default(dir: &RunDir) -> io::Result<RunSpec> {
-    Ok(unless_corrupt(dir.spec())?.flatten().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -317,6 +272,8 @@ mod tests {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     use super::*;
+    use crate::RunSpec;
+    use crate::edge::kernel::procs;
 
     fn new_dir(root: &tempfile::TempDir, spec: &RunSpec) -> RunDir {
         std::fs::create_dir(root.path().join("tasks")).unwrap();

@@ -32,6 +32,7 @@ use rustix::{cmsg_space, stdio};
 use super::follow::{self, Supervisor};
 use super::reuse::{self, IdleSupervisors};
 use super::supervise::{self, SuperviseOutcome};
+use super::supervisor_output::log_error;
 use crate::RunSpec;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::clock;
@@ -236,7 +237,7 @@ fn fork_loop(single_threaded: SingleThreaded) -> io::Result<Option<ForkRequest>>
             Ok(None) => return Ok(Some(request)),
             Ok(Some(_supervisor)) => {}
             // The agent sees the run's pipes close and spawns a supervisor itself.
-            Err(e) => supervise::log_error(&format!("the fork server cannot fork: {e}")),
+            Err(e) => log_error(&format!("the fork server cannot fork: {e}")),
         }
     }
     Ok(None)

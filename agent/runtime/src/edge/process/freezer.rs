@@ -17,7 +17,8 @@ use std::{fs, thread};
 use rustix::process::{Signal, getpid};
 use tracing::warn;
 
-use super::{cgroup, follow, kill};
+use super::claimant::signal_supervisor;
+use super::{cgroup, kill};
 use crate::RunSpec;
 use crate::edge::files::run::{FreezeRecord, RunDir};
 use crate::edge::files::unless_corrupt;
@@ -43,7 +44,7 @@ pub fn pause(dir: &RunDir, spec: &RunSpec) -> io::Result<()> {
     };
     dir.write_paused(&paused)?;
     // The supervisor must know of the record before anything is frozen.
-    let done = follow::signal_supervisor(dir, Signal::CHILD).and_then(|()| freeze(&paused, spec));
+    let done = signal_supervisor(dir, Signal::CHILD).and_then(|()| freeze(&paused, spec));
     // A concurrent kill writes its kill record before it thaws the run. Either that kill or this
     // function therefore always thaws the run.
     if done.is_err() || dir.kill_record()?.is_some() || dir.is_finished()? {

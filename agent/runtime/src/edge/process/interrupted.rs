@@ -31,13 +31,13 @@ pub fn is_interrupted(dir: &RunDir) -> io::Result<bool> {
     if follow::is_supervised(&claim)? || dir.exit()?.is_some() {
         return Ok(false);
     }
-    may_resume(dir, &follow::spec_or_default(dir)?)
+    may_resume(dir, &dir.spec_or_default()?)
 }
 
 /// Kills what is left of an interrupted Pod, and makes its run look as if it had not been launched.
 /// Only the history of its containers remains. Idempotent.
 pub fn reset(dir: &RunDir, downtime: DowntimeCause) -> io::Result<()> {
-    let spec = follow::spec_or_default(dir)?;
+    let spec = dir.spec_or_default()?;
     if downtime != DowntimeCause::Rebooted {
         freezer::resume(dir)?;
         kill::kill_orphans(dir.started()?.as_ref(), &spec)?;
@@ -64,7 +64,7 @@ pub fn forget_preparations(data_dir: &AgentDataDir) -> io::Result<()> {
     };
     for entry in entries {
         let dir = RunDir::new(entry?.path());
-        if dir.has_directives()? && may_resume(&dir, &follow::spec_or_default(&dir)?)? {
+        if dir.has_directives()? && may_resume(&dir, &dir.spec_or_default()?)? {
             dir.release_claim(true)?;
             // Its user could not read these, which would fail a copy or an archive of the directory.
             let _emptied_at_next_start = tree::remove(&dir.writable_layers());

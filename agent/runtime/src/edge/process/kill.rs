@@ -7,28 +7,22 @@ use rustix::process::{
     pidfd_send_signal,
 };
 
+use super::claimant::signal_supervisor;
 use super::run_markers::RunMarkers;
-use super::{cgroup, follow, freezer};
+use super::{cgroup, freezer};
 use crate::container_spec::{ContainerRole, ProcessPlan};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::{clock, procs};
 use crate::{Kill, RunId, RunSpec, Started, StopReason};
 
-/// Sends SIGKILL to each of these processes.
-pub(crate) fn kill_all(pids: &[i32]) {
-    for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
-        let _already_gone = kill_process(pid, Signal::KILL);
-    }
-}
-
 /// Stops a run gracefully with SIGTERM. If the run has launch plans (it is not a plain command),
 /// the signal goes to its supervisor, which stops the containers in order.
 pub fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
     if dir.has_plans()? {
-        follow::signal_supervisor(dir, Signal::TERM)?;
+        signal_supervisor(dir, Signal::TERM)?;
     } else {
-        terminate(started, &follow::spec_or_default(dir)?);
+        terminate(started, &dir.spec_or_default()?);
     }
     freezer::resume(dir)
 }
@@ -77,7 +71,7 @@ fn have_main_containers_exited(dir: &RunDir) -> io::Result<bool> {
 /// Kills a run with SIGKILL. If the run's `pid` file names the supervisor, the supervisor is spared
 /// so that it can record the exit.
 pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
-    let spec = follow::spec_or_default(dir)?;
+    let spec = dir.spec_or_default()?;
     if dir.has_plans()? {
         signal_containers(started, &spec, Signal::KILL)?;
     } else if spec.cgroups.is_empty() {
@@ -93,7 +87,7 @@ pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
 /// and so does not wait for a busy disk.
 pub fn suspend(dir: &RunDir) -> io::Result<()> {
     if let Some(started) = dir.started()? {
-        let spec = follow::spec_or_default(dir)?;
+        let spec = dir.spec_or_default()?;
         if dir.has_plans()? {
             signal_containers(&started, &spec, Signal::STOP)?;
         } else {
@@ -377,7 +371,7 @@ mod tests {
             kill_orphans(Some(&started), &spec("sweep")).unwrap();
             if !dies {
                 assert!(!procs::stat(pid).unwrap().is_zombie, "{child} {attempt}");
-                kill_all(&[pid]);
+                procs::kill_all(&[pid]);
             }
             output.read_to_end(&mut vec![]).unwrap();
         }

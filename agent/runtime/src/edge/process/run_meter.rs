@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::usage::{cgroup_cpu_us, field, read_or_empty};
+use super::usage::cgroup_cpu_us;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::raw::ReapedChild;
+use crate::edge::kernel::stat_file::{field, read_or_empty};
 
 /// The time between two samples is the run's age divided by this, within the bounds below. So a young
 /// run is measured closely, and an idle service hardly wakes its supervisor.

@@ -38,7 +38,7 @@ pub fn stop_runs(data_dir: &Path, grace_max_ms: u64) -> io::Result<()> {
         return Ok(());
     }
     let schedule = ShutdownSchedule::new(grace_max_ms, clock::now_ms());
-    let stops_last = |dir: &RunDir| follow::spec_or_default(dir).is_ok_and(|it| it.stops_last());
+    let stops_last = |dir: &RunDir| dir.spec_or_default().is_ok_and(|it| it.stops_last());
     let (mut last, first): (Vec<_>, Vec<_>) =
         live_runs(data_dir)?.into_iter().partition(stops_last);
     let begin = |dir| StoppingRun::begin(dir, schedule.grace_max_ms(clock::now_ms()));
@@ -113,7 +113,7 @@ pub fn kill_unrecorded_runs(dir: &Path) -> io::Result<bool> {
         pids.extend(children.map(|it| it.pid));
         next += 1;
     }
-    kill::kill_all(&pids);
+    procs::kill_all(&pids);
     Ok(!pids.is_empty())
 }
 
@@ -135,7 +135,7 @@ fn is_live(dir: &RunDir) -> bool {
 
 impl StoppingRun {
     fn begin(dir: RunDir, grace_max_ms: u64) -> Self {
-        let spec = follow::spec_or_default(&dir).unwrap_or_default();
+        let spec = dir.spec_or_default().unwrap_or_default();
         let grace_ms = spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS).min(grace_max_ms);
         let wanted = Kill {
             deadline_ms: grace_ms.saturating_add(clock::now_ms() + spec.policy().kill_margin_ms),

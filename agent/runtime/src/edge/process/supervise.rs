@@ -8,7 +8,6 @@
 //! itself normally forked by `process/fork_server.rs`.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -20,17 +19,17 @@ use nix::sys::signal::Signal;
 use rustix::process::{getpid, set_child_subreaper, setsid};
 
 use super::container::ContainerTermination;
+use super::descendants::kill_descendants;
 use super::process_set::{ForkedChild, SupervisedRun};
-use super::run_meter::ProcessUsage;
+use super::supervisor_output::{log_error, log_run_error};
 use super::{cgroup, enter, fork_server, kill, pilot, reuse};
 use crate::edge::files::is_disk_full;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
-use crate::edge::kernel::raw::{self, ChildWait};
 use crate::edge::kernel::signals::{self, SupervisorSignals};
-use crate::edge::kernel::{clock, procs, readonly_exe};
+use crate::edge::kernel::{clock, readonly_exe};
 use crate::script::ScriptRequest;
-use crate::{ExitCause, ForkRefusal, OomScope, RunExit, RunSpec, Started, StopReason};
+use crate::{ExitCause, ForkRefusal, OomScope, RunExit, RunSpec, StopReason};
 
 /// Exit code if another supervisor has claimed the run.
 const EXIT_ALREADY_CLAIMED: u8 = 75;
@@ -119,18 +118,6 @@ impl SuperviseOutcome {
     }
 }
 
-/// Writes a line about a run to `supervisor.log`.
-pub(super) fn log_run_error(dir: &RunDir, message: &str) {
-    log_error(&format!("{}: {message}", dir.path().display()));
-}
-
-/// Writes a line to stderr. It takes one write, because supervisors share that file.
-pub(super) fn log_error(message: &str) {
-    use io::Write;
-    let line = format!("stoa supervise: {message}\n");
-    let _nobody_listens = io::stderr().write_all(line.as_bytes());
-}
-
 fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<SuperviseOutcome> {
     // `setsid` fails if this process is a process group leader. Ignore that: such a supervisor
     // already has its own session.
@@ -182,14 +169,6 @@ fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<Su
         }
     }
     Ok(SuperviseOutcome::Exit(ExitCode::SUCCESS))
-}
-
-/// Records the run's start, and notifies a waiting agent by closing stdout.
-pub(super) fn announce_start(dir: &RunDir, started: &Started) -> io::Result<()> {
-    dir.write_pid(started)?;
-    Ok(rustix::stdio::dup2_stdout(
-        File::options().write(true).open("/dev/null")?,
-    )?)
 }
 
 /// Kills all leftover processes and returns the run's exit record.
@@ -275,40 +254,6 @@ fn fork_refusal(run: &mut SupervisedRun<'_>) -> Option<ForkRefusal> {
     run.fork_watch.refusal()
 }
 
-/// Kills processes until this process has no descendants left. Returns what they have used.
-///
-/// This process is a subreaper, so it inherits all orphans. Once it has no children, it therefore
-/// has no descendants in any session or process group.
-pub(super) fn kill_descendants(cgroups: &[PathBuf]) -> ProcessUsage {
-    let me = getpid().as_raw_nonzero().get();
-    let mut usage = ProcessUsage::default();
-    let mut has_killed = false;
-    loop {
-        match raw::reap_child(std::mem::take(&mut has_killed)) {
-            Ok(ChildWait::Reaped(child)) => {
-                usage.add(&child);
-                continue;
-            }
-            Ok(ChildWait::AllRunning) => {}
-            Ok(ChildWait::NoChildren) | Err(_) => return usage,
-        }
-        let Ok(all) = procs::list() else {
-            // `/proc` cannot be scanned right now, so sleep and retry. Waiting for children without
-            // killing them first could hang forever.
-            thread::sleep(RETRY_INTERVAL);
-            continue;
-        };
-        let mut rest: Vec<i32> = cgroups
-            .iter()
-            .flat_map(|group| cgroup::pids(group))
-            .collect();
-        let children = all.iter().filter(|process| process.parent == me);
-        rest.extend(children.map(|process| process.pid));
-        kill::kill_all(&rest);
-        has_killed = true;
-    }
-}
-
 /// Kills what exec and exec probes have left in a run without cgroups. The agent starts those, so
 /// they are not this process's descendants. Other runs are spared the scan of `/proc`.
 fn kill_exec_processes(dir: &RunDir, spec: &RunSpec) {
@@ -320,7 +265,7 @@ fn kill_exec_processes(dir: &RunDir, spec: &RunSpec) {
     }
 }
 
-/// Retry interval after a resource shortage on the host.
+/// Retry interval while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of attempts to write the exit record. If the disk is full, the agent frees space

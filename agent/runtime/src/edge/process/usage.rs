@@ -3,13 +3,13 @@
 //! run's process tree.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use stoa_manifests::wire::ResourceUsageSample;
 
 use super::cgroup;
 use crate::edge::kernel::procs::{self, ProcStat};
+use crate::edge::kernel::stat_file::{field, read_or_empty};
 
 /// Microseconds per clock tick in `/proc`. USER_HZ is 100 on every host.
 const TICK_US: u64 = 10_000;
@@ -163,19 +163,6 @@ fn parse_host_usage(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
         read_bytes: field(&pages, "pgpgin").unwrap_or(0) << 10,
         written_bytes: field(&pages, "pgpgout").unwrap_or(0) << 10,
     }
-}
-
-/// Returns the value of a `name value` line.
-pub fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| {
-        let mut words = line.split_whitespace();
-        (words.next()? == name).then(|| words.next()?.parse().ok())?
-    })
-}
-
-/// Reads a kernel file. One that cannot be read counts as empty.
-pub fn read_or_empty(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default()
 }
 
 #[cfg(test)]

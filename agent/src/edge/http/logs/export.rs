@@ -21,7 +21,6 @@ use stoa_runtime::edge::files::journal::output_path;
 use stoa_runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use stoa_runtime::edge::files::run::RunDir;
 use stoa_runtime::edge::files::segments::{LogPosition, LogSegments};
-use stoa_runtime::edge::process::follow::spec_or_default;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -165,7 +164,7 @@ impl PodLogExporter {
         let mut has_more = false;
         let records = pod_log_records(&self.data_dir).join(pod.dir_name());
         // Ephemeral containers are added while the Pod runs.
-        let spec = spec_or_default(&run)?;
+        let spec = run.spec_or_default()?;
         for container in spec.container_spec.iter().flat_map(|run| &run.containers) {
             let container = container.spec.name.as_str();
             let is_pilot = output_path(&run).exists();

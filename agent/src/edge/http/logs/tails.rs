@@ -15,7 +15,6 @@ use stoa_manifests::wire::{ContainerLogTail, LogTail};
 use stoa_runtime::edge::files::data_dir::AgentDataDir;
 use stoa_runtime::edge::files::journal::{JournalReader, JournaledRuns, PilotOutput};
 use stoa_runtime::edge::files::run::RunDir;
-use stoa_runtime::edge::process::follow::spec_or_default;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -127,7 +126,8 @@ fn read_tail(data_dir: &AgentDataDir, report: &StatusReport) -> Option<LogTail> 
 
 fn read_containers(dir: &RunDir, sandbox: &Path) -> Option<Vec<ContainerLogTail>> {
     let default = container::resolve_name(dir, None).ok()?;
-    let run = spec_or_default(dir)
+    let run = dir
+        .spec_or_default()
         .ok()?
         .container_spec
         .unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use stoa_runtime::edge::process::{follow, interrupted};
+use stoa_runtime::edge::process::interrupted;
 use stoa_runtime::{DowntimeCause, ExitCause, RunId, RunSpec, StartBlocker};
 use tracing::{info, warn};
 
@@ -63,7 +63,7 @@ impl EffectRunner {
         else {
             return false;
         };
-        let spec = follow::spec_or_default(&self.data_dir.run(id)).unwrap_or_default();
+        let spec = self.data_dir.run(id).spec_or_default().unwrap_or_default();
         if spec.pod().is_none() || (spec.origin.is_some() && !spec.is_resumable()) {
             return false;
         }

@@ -20,8 +20,8 @@ use stoa_runtime::edge::kernel::host;
 use tracing::warn;
 
 use super::{allocation, directory, reserved};
+use crate::edge::kubelet_dirs;
 use crate::edge::volume::empty_dir::PATH;
-use crate::edge::volume::pod_dirs;
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
 use crate::volume::persistent::{PersistentBacking, image_size, released_bytes, size_text};
 
@@ -263,7 +263,7 @@ impl<'a> VolumeImage<'a> {
         let _open = File::open(self.root());
         let device = self.mounted_device();
         unmount_below(&self.root())?;
-        device.map_or(Ok(()), pod_dirs::unmount_device)?;
+        device.map_or(Ok(()), kubelet_dirs::unmount_device)?;
         fs::remove_dir(self.root())
     }
 

@@ -7,9 +7,9 @@ use std::os::unix::fs::FileExt;
 
 use super::journal_path;
 use crate::RunSpec;
+use crate::edge::files::results::sync_result_files;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::clock;
-use crate::edge::process::sync_result_files;
 
 /// Names the format.
 const MAGIC: [u8; 4] = *b"SPJ1";

@@ -10,7 +10,7 @@ use stoa_manifests::resources::{MEM, PIDS, Resources};
 use super::namespace::read_number;
 use super::oom_watch::watch_ooms;
 use super::{Cgroups, update_settings};
-use crate::edge::process::usage::{field, read_or_empty};
+use crate::edge::kernel::stat_file::{field, read_or_empty};
 use crate::{CgroupController, CgroupLimits, CgroupVersion, settings};
 
 /// How far adopted runs may grow while they use more than the allocatable memory.

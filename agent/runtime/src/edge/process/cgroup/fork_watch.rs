@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::namespace::read_number;
 use crate::ForkRefusal;
-use crate::edge::process::usage::{field, read_or_empty};
+use crate::edge::kernel::stat_file::{field, read_or_empty};
 
 /// The refused forks during one run.
 #[derive(Debug)]

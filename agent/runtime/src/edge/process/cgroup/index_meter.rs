@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::{ForkWatch, OomWatch, memory_cgroup, oom_cause, shared_bytes_after_oom};
-use crate::edge::process::usage::{field, read_or_empty};
+use crate::edge::kernel::stat_file::{field, read_or_empty};
 use crate::{ForkRefusal, OomScope, RunSpec};
 
 /// Earlier indexes may keep the memory limit divided by this number from the next one.

@@ -11,7 +11,7 @@ use std::{fs, io};
 use tracing::debug;
 
 use super::{Cgroups, children, create_cgroup, ensure_dir};
-use crate::edge::process::usage::read_or_empty;
+use crate::edge::kernel::stat_file::read_or_empty;
 use crate::limits::pid_shares::pid_shares;
 use crate::{CgroupController, CgroupLimits, CgroupVersion, RunSpec, settings};
 

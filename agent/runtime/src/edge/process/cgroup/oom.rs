@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::oom_watch::OomWatch;
 use crate::edge::kernel::raw;
-use crate::edge::process::usage::{field, read_or_empty};
+use crate::edge::kernel::stat_file::{field, read_or_empty};
 use crate::{OomScope, oom_scope};
 
 /// The size of the batches in which the kernel charges memory. The peak usage of a cgroup that

@@ -9,13 +9,24 @@ use std::{fs, io};
 
 use super::{ALL_RUNS, Cgroups, destroy};
 use crate::edge::files::run::RunDir;
-use crate::edge::process::{follow, freezer};
+use crate::edge::process::freezer;
 
 /// The file in the data directory with the agent's parent cgroups, one in each line. It needs no
 /// fsync, because no cgroup survives a reboot.
 const RECORD: &str = "cgroups";
 
 impl Cgroups {
+    /// Removes the agent's parent cgroups if they are empty.
+    pub fn close(&self) {
+        if let Some(parent) = self.parent() {
+            freezer::remove_leftovers(parent);
+        }
+        self.reconcile_namespaces();
+        for (_, _, parent) in &self.parents {
+            let _occupied = fs::remove_dir(parent);
+        }
+    }
+
     /// Records the parent cgroups for [`remove_all`].
     pub fn record(&self, data_dir: &Path) -> io::Result<()> {
         let parents = self.parents.iter();
@@ -31,7 +42,7 @@ pub fn remove_all(data_dir: &Path, suffix: &str) -> io::Result<()> {
     let mut known: Vec<PathBuf> = record.lines().map(PathBuf::from).collect();
     // A run keeps its cgroups when the agent restarts elsewhere, and a full disk takes no record.
     for entry in fs::read_dir(data_dir.join("tasks"))? {
-        let spec = follow::spec_or_default(&RunDir::new(entry?.path()));
+        let spec = RunDir::new(entry?.path()).spec_or_default();
         known.extend(spec.unwrap_or_default().cgroups);
     }
     let ancestors = known.iter().flat_map(|cgroup| cgroup.ancestors());

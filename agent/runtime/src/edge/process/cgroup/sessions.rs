@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use super::pids;
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::procs;
-use crate::edge::process::supervise::log_error;
+use crate::edge::process::supervisor_output::log_error;
 
 /// logind rewrites a file here when it has moved the first process of a session.
 const SESSIONS_DIR: &str = "/run/systemd/sessions";

@@ -6,16 +6,16 @@ use super::index_run::{IndexRun, KILLED};
 use super::launcher::IndexEvent;
 use super::sandbox::SandboxChange;
 use super::{SUCCESS, SupervisedPilot, is_due, killed};
-use crate::edge::kernel::clock;
+use crate::edge::kernel::{clock, procs};
 use crate::edge::process::cgroup::IndexMeasurement;
 use crate::edge::process::container::ContainerTermination;
+use crate::edge::process::descendants::kill_descendants;
 use crate::edge::process::exit_status::ProcessExit;
+use crate::edge::process::launch;
 use crate::edge::process::process_set::{
     ForkedChild, SYNC_FAILED_CODE, SupervisedScript, send_time_limit_signal,
 };
 use crate::edge::process::run_meter::ProcessUsage;
-use crate::edge::process::supervise::kill_descendants;
-use crate::edge::process::{kill, launch};
 use crate::pilot::{IndexExit, IndexRunId};
 use crate::program::NOT_EXECUTABLE;
 use crate::script::ScriptRequest;
@@ -253,7 +253,7 @@ impl SupervisedPilot<'_> {
         }
 
         // A privileged process may have left the cgroups, so a repeated kill scans `/proc` too.
-        kill::kill_all(&self.starter.index_pids(run.killing_ms.is_some()));
+        procs::kill_all(&self.starter.index_pids(run.killing_ms.is_some()));
         let now_ms = clock::now_ms();
         let since_ms = run.killing_ms.map_or(now_ms, |(since_ms, _)| since_ms);
         run.killing_ms = Some((since_ms, now_ms + KILL_INTERVAL_MS));

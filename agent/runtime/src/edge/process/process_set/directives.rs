@@ -17,7 +17,7 @@ use crate::edge::files::segments::{LogSegments, MAIN_PROCESS};
 use crate::edge::kernel::clock;
 use crate::edge::process::container::{ContainerTermination, SupervisedContainer};
 use crate::edge::process::exit_status::ProcessExit;
-use crate::edge::process::supervise::log_run_error;
+use crate::edge::process::supervisor_output::log_run_error;
 use crate::edge::process::{cgroup, interrupted, steps};
 use crate::{CgroupLimits, IsolationStep, RunSpec};
 

@@ -8,11 +8,11 @@ use super::SupervisedRun;
 use super::results::SYNC_FAILED_CODE;
 use super::stdio::ContainerStdio;
 use crate::container_spec::ContainerRole;
-use crate::edge::kernel::clock;
+use crate::edge::kernel::{clock, procs};
+use crate::edge::process::cgroup;
 use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
-use crate::edge::process::supervise::log_run_error;
-use crate::edge::process::{cgroup, kill};
+use crate::edge::process::supervisor_output::log_run_error;
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
@@ -28,7 +28,7 @@ impl SupervisedRun<'_> {
             return;
         };
         if let Some((hook, _)) = process.hook {
-            kill::kill_all(&[hook.as_raw_nonzero().get()]);
+            procs::kill_all(&[hook.as_raw_nonzero().get()]);
         }
         if self.has_plans && !container.plan.own_pids {
             // Kill leftover processes, which could hold a port that the restarted container needs.

@@ -11,13 +11,12 @@ use rustix::stdio;
 
 use super::{ForkedChild, SupervisedRun, http_hook};
 use crate::container_spec::{HookAction, ProcessPlan};
-use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::{clock, procs};
 use crate::edge::process::container::HookKind;
 use crate::edge::process::enter::ContainerExec;
 use crate::edge::process::exit_status::ProcessExit;
-use crate::edge::process::kill;
-use crate::edge::process::supervise::log_run_error;
+use crate::edge::process::supervisor_output::log_run_error;
 
 /// A forked child of the supervisor that runs a hook.
 #[derive(Debug)]
@@ -96,7 +95,7 @@ impl SupervisedRun<'_> {
     /// Kills the hook that is running in a container, and returns its kind.
     fn kill_hook(&mut self, index: usize) -> Option<HookKind> {
         let (pid, hook) = self.containers[index].process.as_mut()?.hook.take()?;
-        kill::kill_all(&[pid.as_raw_nonzero().get()]);
+        procs::kill_all(&[pid.as_raw_nonzero().get()]);
         Some(hook)
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use super::SupervisedRun;
 use crate::edge::files::output::instances::LogInstances;
 use crate::edge::files::segments::LogPosition;
-use crate::edge::process::supervise::log_run_error;
+use crate::edge::process::supervisor_output::log_run_error;
 
 impl SupervisedRun<'_> {
     /// Call it before a container's process is forked.

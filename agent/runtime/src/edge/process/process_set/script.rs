@@ -13,7 +13,7 @@ use super::SupervisedRun;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::{clock, procs, signals};
 use crate::edge::process::kill;
-use crate::edge::process::supervise::log_run_error;
+use crate::edge::process::supervisor_output::log_run_error;
 use crate::script::{REQUESTS, STEP_MARKER, ScriptPlan, ScriptRequest};
 use crate::{RunSpec, Started};
 

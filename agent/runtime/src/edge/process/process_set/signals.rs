@@ -7,7 +7,7 @@ use crate::StopReason;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::signals::SupervisorSignal;
 use crate::edge::process::kill;
-use crate::edge::process::supervise::log_run_error;
+use crate::edge::process::supervisor_output::log_run_error;
 
 impl SupervisedRun<'_> {
     /// Handles all pending signals. Returns true if a child has exited.
