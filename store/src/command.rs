@@ -1,9 +1,10 @@
 //! The commands in Raft log entries, and the results of applying them.
 
+use std::convert::Infallible;
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use postcard::ser_flavors::Size;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 
 use crate::item::NodeId;
@@ -76,9 +77,9 @@ impl Proposal {
 }
 
 /// Encodes a transaction for forwarding and logging.
-pub(crate) fn encode(txn: &Txn) -> Result<Bytes, postcard::Error> {
-    let size = postcard::serialize_with_flavor(txn, Size::default())?;
-    postcard::to_io(txn, Vec::with_capacity(size)).map(Bytes::from)
+pub(crate) fn encode(txn: &Txn) -> Result<Bytes, SerializerError<Infallible, Infallible>> {
+    let size = postcard::serialized_size(txn)?;
+    postcard::serialize_with_flavor(txn, Vec::with_capacity(size)).map(Bytes::from)
 }
 
 /// Returns true if the bytes are exactly one transaction. Every replica must be able to decode what
@@ -97,7 +98,7 @@ impl<'a> Txns<'a> {
 }
 
 impl<'a> Iterator for Txns<'a> {
-    type Item = Result<Txn<&'a [u8]>, postcard::Error>;
+    type Item = Result<Txn<&'a [u8]>, DeserializerError<UnexpectedEnd, Infallible>>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
@@ -150,7 +151,7 @@ mod tests {
             panic!("{entry:?}");
         };
         let again: Vec<Bytes> = decoded
-            .map(|txn| Bytes::from(postcard::to_stdvec(&txn.unwrap()).unwrap()))
+            .map(|txn| Bytes::from(postcard::to_vec(&txn.unwrap()).unwrap()))
             .collect();
         assert_eq!(again, encoded);
         assert!(matches!(

@@ -168,14 +168,14 @@ mod tests {
             unreachable: vec!["c".to_owned()],
             behind: Vec::new(),
         }));
-        let sent = postcard::to_stdvec(&error).unwrap();
+        let sent = postcard::to_vec(&error).unwrap();
         assert_eq!(postcard::from_bytes(&sent), Ok(error));
     }
 
     #[test]
     fn an_unknown_refusal_is_shown_as_it_came() {
         // The number of `TxnError::Membership`, and its field.
-        let sent = postcard::to_stdvec(&(6_u32, "not today")).unwrap();
+        let sent = postcard::to_vec(&(6_u32, "not today")).unwrap();
         let error: TxnError = postcard::from_bytes(&sent).unwrap();
         assert_eq!(
             error.to_string(),

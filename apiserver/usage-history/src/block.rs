@@ -70,7 +70,7 @@ impl BlockWriter {
 }
 
 pub(crate) fn append(bytes: &mut Vec<u8>, value: &impl serde::Serialize) {
-    postcard::to_io(value, bytes).expect("writing to a Vec does not fail");
+    postcard::to_extend(value, bytes).expect("writing to a Vec does not fail");
 }
 
 /// Returns the start in Unix seconds and the sample of each row.

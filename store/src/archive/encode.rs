@@ -249,5 +249,5 @@ fn keys_after<'a>(
 }
 
 fn block_with_value<T: serde::Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, block::new_block(0)).expect("plain data is encodable")
+    postcard::serialize_with_flavor(value, block::new_block(0)).expect("plain data is encodable")
 }

@@ -68,10 +68,7 @@ pub(super) fn requests(payload: &[u8], count: u32) -> Result<Vec<DedupeRecord>, 
 
 /// Decodes a value that fills the whole payload.
 pub(super) fn value<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, ArchiveDefect> {
-    match postcard::take_from_bytes(payload) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) | Err(_) => Err(ArchiveDefect::Undecodable),
-    }
+    postcard::from_bytes_exact(payload).or(Err(ArchiveDefect::Undecodable))
 }
 
 fn decode_all<'a, T>(

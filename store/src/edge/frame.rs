@@ -3,7 +3,6 @@
 
 use std::io;
 
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -18,8 +17,7 @@ const PREALLOCATED_BYTES_MAX: usize = 2 << 20;
 
 /// Encodes a frame.
 pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> {
-    let len =
-        postcard::serialize_with_flavor(message, Size::default()).map_err(io::Error::other)?;
+    let len = postcard::serialized_size(message).map_err(io::Error::other)?;
     if len > FRAME_MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
@@ -29,7 +27,7 @@ pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> 
     let mut frame = Vec::with_capacity(HEADER_BYTES + len);
     frame.extend((len as u32).to_be_bytes());
     frame.extend(id.to_be_bytes());
-    postcard::to_io(message, frame).map_err(io::Error::other)
+    postcard::serialize_with_flavor(message, frame).map_err(io::Error::other)
 }
 
 /// Reads one frame. Not cancel safe: a cancelled read loses its place.
@@ -56,7 +54,10 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u
 
 /// Decodes a message.
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
-    postcard::from_bytes(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    postcard::from_bytes(body).map_err(|error| {
+        let message = format!("cannot decode a peer's message: {error:?}");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
 }
 
 #[cfg(test)]

@@ -211,13 +211,15 @@ pub(crate) fn log_id_at((term, index): Position) -> LogId {
 }
 
 fn encode(entry: &Entry) -> io::Result<(Position, Bytes)> {
-    let bytes = postcard::to_stdvec(&entry.payload).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(&entry.payload).map_err(io::Error::other)?;
     Ok((position(entry.log_id), Bytes::from(bytes)))
 }
 
 fn decode(at: Position, bytes: &[u8]) -> io::Result<Entry> {
-    let payload: EntryPayload = postcard::from_bytes(bytes)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let payload: EntryPayload = postcard::from_bytes(bytes).map_err(|error| {
+        let message = format!("cannot decode a log entry: {error:?}");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })?;
     Ok(Entry {
         log_id: log_id_at(at),
         payload,

@@ -63,7 +63,7 @@ pub(super) async fn write_all<T: Serialize, W: AsyncWrite + Unpin>(
 fn encode<T: Serialize>(message: &T, mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
     let start = bytes.len();
     bytes.extend([0; 4]);
-    let mut bytes = postcard::to_extend(message, bytes).map_err(io::Error::other)?;
+    postcard::to_extend(message, &mut bytes).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len() - start - 4).map_err(io::Error::other)?;
     bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
     Ok(bytes)

@@ -239,7 +239,7 @@ pub(super) fn begin_history(
         until_ms: now_ms,
         revision,
     };
-    let value = postcard::to_extend(&lost, Vec::new()).map_err(io::Error::other)?;
+    let value = postcard::to_vec(&lost).map_err(io::Error::other)?;
     let record = TxnOp::Put {
         key: LOST_PERIOD_KEY,
         value: &value[..],

@@ -75,7 +75,7 @@ impl GenerationManifest {
     }
 
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let body = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        let body = postcard::to_vec(self).map_err(io::Error::other)?;
         let sum = crc32fast::hash(&body).to_le_bytes();
         files::replace(&dir.join(FILE), &[&sum, &body[..]].concat())
     }

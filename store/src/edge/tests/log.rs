@@ -46,7 +46,7 @@ fn payload(n: u64) -> Bytes {
     let blank: EntryPayload = EntryPayload::Normal(crate::command::Proposal(
         vec![n as u8; 500 + n as usize % 700].into(),
     ));
-    postcard::to_stdvec(&blank).unwrap().into()
+    postcard::to_vec(&blank).unwrap().into()
 }
 
 async fn append(log: &LogStore, range: std::ops::Range<u64>) -> io::Result<()> {
@@ -61,7 +61,7 @@ async fn assert_holds(log: &mut LogStore, from: u64, to: u64) {
     let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
     assert_eq!(indexes, (from..to).collect::<Vec<_>>());
     for entry in entries {
-        let bytes = postcard::to_stdvec(&entry.payload).unwrap();
+        let bytes = postcard::to_vec(&entry.payload).unwrap();
         assert_eq!(bytes, payload(entry.log_id.index));
     }
 }
