@@ -1,7 +1,6 @@
 //! Builds a `kube::Client` that fails over between the cluster's servers.
 
 mod response_body;
-mod timeout_connector;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -12,14 +11,16 @@ use http::request::Parts;
 use http::uri::{PathAndQuery, Scheme};
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
-use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{self, Client as HyperClient};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::Body;
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tower::{BoxError, Service};
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, Service, ServiceExt};
 
 use super::ambient::now_s;
 use super::servers::SharedServerList;
@@ -27,10 +28,14 @@ use crate::clock::{Validity, explain_validity_error};
 use crate::error::error_chain;
 use crate::pin;
 use response_body::FailoverBody;
-use timeout_connector::TimeoutConnector;
 
 /// TCP connect timeout. Within one data centre even a tenth of this would be slow.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for the TCP and TLS handshakes together. The kernel of a frozen server still accepts
+/// connections, so a TCP timeout is not enough. It is generous because thousands of agents may
+/// connect at once.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the response headers. Longer than a leader election takes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -59,9 +64,11 @@ struct FailoverTransport {
     servers: SharedServerList,
 }
 
+type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
+
 /// A pool of connections that share one TLS configuration.
 struct TlsConnectionPool {
-    client: HyperClient<TimeoutConnector, Body>,
+    client: HyperClient<Connector, Body>,
     tls: Arc<rustls::ClientConfig>,
     /// Validity period of the client certificate.
     cert_validity: Option<Validity>,
@@ -119,14 +126,21 @@ impl TlsConnectionPool {
             .with_server_name_resolver(FixedServerNameResolver::new(pin::server_name()))
             .enable_http1()
             .enable_http2()
-            .wrap_connector(http);
+            .wrap_connector(http)
+            .map_future(|opening| async move {
+                let late =
+                    |_| Err(format!("no TLS connection within {HANDSHAKE_TIMEOUT:?}").into());
+                timeout(HANDSHAKE_TIMEOUT, opening)
+                    .await
+                    .unwrap_or_else(late)
+            });
         let client = HyperClient::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
             .http2_keep_alive_interval(PING_INTERVAL)
             .http2_keep_alive_timeout(PING_TIMEOUT)
             .http2_keep_alive_while_idle(true)
-            .build(TimeoutConnector(connector));
+            .build(Connector::new(connector));
         Self {
             client,
             cert_validity: Validity::from_client_cert(&*tls.client_auth_cert_resolver),

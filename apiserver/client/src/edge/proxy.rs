@@ -8,12 +8,9 @@ mod tests;
 use std::future::{Ready, ready};
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
 use http::{HeaderName, HeaderValue, Uri};
 use hyper_util::client::legacy::Client as HyperClient;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
@@ -26,7 +23,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::io::InspectReader;
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
-use crate::proxy::{Proxy, ProxyEnv, ProxyProtocol};
+use crate::proxy::{Proxy, ProxyProtocol};
 pub(super) use connection::ProxiedConnection;
 use connection::ProxyStream;
 
@@ -50,7 +47,7 @@ pub enum ProxyConnectError {
 /// Returns the proxy that the environment variables select for a server.
 #[must_use]
 pub fn from_env(server: &Uri) -> Option<Proxy> {
-    ProxyEnv::read(|name| std::env::var(name).ok()).proxy_for(server)
+    Proxy::for_server(server, |name| std::env::var(name).ok())
 }
 
 /// Returns a client for `config` that connects through `proxy`.
@@ -66,11 +63,12 @@ pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, ku
         let name = HeaderName::from_static("proxy-authorization");
         config.headers.push((name, header));
     }
-    let dialer = ProxyConnector(Arc::new(ProxyRoute {
+    let route = Arc::new(ProxyRoute {
         tls: tls_connector(&config, &proxy)?,
         timeout: config.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
         proxy,
-    }));
+    });
+    let dialer = service_fn(move |server| Arc::clone(&route).connect(server).boxed());
     let connector = config.rustls_https_connector_with_connector(dialer)?;
     let client: HyperClient<_, Body> = HyperClient::builder(TokioExecutor::new()).build(connector);
     let service = ServiceBuilder::new()
@@ -93,7 +91,7 @@ pub(super) async fn connect(
         timeout: CONNECT_TIMEOUT,
         proxy,
     };
-    ProxyConnector(Arc::new(route)).call(server).await
+    Arc::new(route).connect(server).await
 }
 
 /// Returns the TLS connector for an HTTPS proxy. Like kubectl, it trusts the cluster's CAs, or the
@@ -113,14 +111,7 @@ fn tls_connector(
 
 /// Returns the value of `Proxy-Authorization`, if an HTTP proxy has credentials.
 pub(super) fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
-    if proxy.protocol == ProxyProtocol::Socks {
-        return None;
-    }
-
-    let encoded = STANDARD.encode(proxy.credentials.as_ref()?);
-    let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
-    value.set_sensitive(true);
-    Some(value)
+    proxy.intercept.basic_auth().cloned()
 }
 
 /// The first bytes that a proxy sent. The library's errors leave out what they say.
@@ -149,37 +140,18 @@ struct ProxyRoute {
     timeout: Duration,
 }
 
-/// Opens connections to servers.
-#[derive(Clone)]
-struct ProxyConnector(Arc<ProxyRoute>);
-
-impl Service<Uri> for ProxyConnector {
-    type Response = ProxiedConnection;
-    type Error = ProxyConnectError;
-    type Future = BoxFuture<'static, Result<ProxiedConnection, ProxyConnectError>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ProxyConnectError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, server: Uri) -> Self::Future {
-        let route = Arc::clone(&self.0);
-        Box::pin(async move {
-            let limit = route.timeout;
-            let opened = tokio::time::timeout(limit, route.open(&server)).await;
-            opened.unwrap_or_else(|_elapsed| {
-                Err(ProxyConnectError::Timeout(route.proxy.clone(), limit))
-            })
-        })
-    }
-}
-
 impl ProxyRoute {
+    async fn connect(self: Arc<Self>, server: Uri) -> Result<ProxiedConnection, ProxyConnectError> {
+        let late = |_elapsed| Err(ProxyConnectError::Timeout(self.proxy.clone(), self.timeout));
+        let opened = tokio::time::timeout(self.timeout, self.open(&server)).await;
+        opened.unwrap_or_else(late)
+    }
+
     async fn open(&self, server: &Uri) -> Result<ProxiedConnection, ProxyConnectError> {
         let is_plain = server.scheme_str() == Some("http");
         match self.proxy.protocol {
             ProxyProtocol::Socks => {
-                let credentials = self.proxy.credentials.as_deref();
+                let credentials = self.proxy.intercept.raw_auth();
                 match self.socks(server, credentials).await {
                     // The library offers one authentication method, and a proxy may accept none but
                     // "no authentication".
@@ -208,22 +180,14 @@ impl ProxyRoute {
     async fn socks(
         &self,
         server: &Uri,
-        credentials: Option<&str>,
+        credentials: Option<(&str, &str)>,
     ) -> Result<ProxiedConnection, ProxyConnectError> {
         let reply = FirstReply::default();
         let mut socks = SocksV5::new(Uri::default(), self.connector(&reply).await?);
-        if let Some(credentials) = credentials {
-            let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        if let Some((user, password)) = credentials {
             socks = socks.with_auth(user.to_owned(), password.to_owned());
         }
-        // The library assumes port 443 for every scheme.
-        let server = match (server.scheme_str(), server.host(), server.port()) {
-            (Some("http"), Some(host), None) => format!("http://{host}:80")
-                .parse()
-                .map_err(|error| self.refused(&error, &reply))?,
-            _ => server.clone(),
-        };
-        let opened = socks.oneshot(server).await;
+        let opened = socks.oneshot(server.clone()).await;
         opened.map_err(|error| self.refused(&error, &reply))
     }
 
@@ -268,13 +232,13 @@ impl ProxyRoute {
 
     /// Connects to the proxy itself.
     async fn dial(&self) -> io::Result<ProxyStream> {
-        let Proxy { host, port, .. } = &self.proxy;
-        let stream = TcpStream::connect((host.as_str(), *port)).await?;
+        let host = self.proxy.host().trim_matches(['[', ']']);
+        let stream = TcpStream::connect((host, self.proxy.port)).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
-        let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         Ok(Box::new(tls.connect(name, stream).await?))
     }
 
