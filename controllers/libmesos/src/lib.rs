@@ -6,7 +6,7 @@
 //! servers. It only logs to stderr, opens no port, and writes no files.
 //!
 //! Start reading at `driver.rs`, the pure state machine: events in, calls and callbacks out.
-//! `frames.rs`, `http.rs`, `zookeeper.rs`, `masters.rs` and `storage.rs` encode and decode the wire
+//! `proto.rs`, `record_io.rs`, `zookeeper.rs`, `masters.rs` and `storage.rs` have the wire
 //! formats, and `tls.rs` reads the TLS settings. `edge` has the threads, the connections and JNI.
 //!
 //! Each file has its own unit tests. `edge/runtime/tests.rs` runs complete drivers against a mock
@@ -15,10 +15,11 @@
 
 mod driver;
 mod edge;
-mod frames;
-mod http;
+#[cfg(test)]
+mod fields;
 mod masters;
 mod proto;
+mod record_io;
 mod storage;
 mod tls;
 mod zookeeper;

@@ -3,10 +3,11 @@
 
 mod driver;
 mod edge;
-mod frames;
-mod http;
+#[cfg(test)]
+mod fields;
 mod masters;
 mod proto;
+mod record_io;
 mod storage;
 mod tls;
 mod zookeeper;

@@ -1,166 +1,140 @@
-//! Numbers from Mesos's `mesos.proto`, `scheduler.proto` and `executor.proto`.
+//! The messages of `mesos.proto`, with only the fields that the drivers read or write.
 //!
-//! A field number is a `u32` named after its message and field. An enum's value is a `u64`.
+//! The application's messages must pass through unchanged, and prost drops unknown fields. A
+//! message that the drivers only pass on is therefore declared as bytes, which has the same
+//! encoding. Enums are declared as numbers.
 
-pub(crate) const CREDENTIAL_PRINCIPAL: u32 = 1;
-pub(crate) const CREDENTIAL_SECRET: u32 = 2;
+pub(crate) mod executor;
+pub(crate) mod scheduler;
 
-pub(crate) const FRAMEWORK_INFO_CAPABILITY_TYPE: u32 = 1;
-pub(crate) const FRAMEWORK_INFO_USER: u32 = 1;
-pub(crate) const FRAMEWORK_INFO_ID: u32 = 3;
-pub(crate) const FRAMEWORK_INFO_FAILOVER_TIMEOUT: u32 = 4;
-pub(crate) const FRAMEWORK_INFO_ROLE: u32 = 6;
-pub(crate) const FRAMEWORK_INFO_HOSTNAME: u32 = 7;
-pub(crate) const FRAMEWORK_INFO_CAPABILITIES: u32 = 10;
-pub(crate) const FRAMEWORK_INFO_ROLES: u32 = 12;
+use prost::Message;
 
-pub(crate) const ID_VALUE: u32 = 1;
-
-pub(crate) const LAUNCH_TASK_INFOS: u32 = 1;
-pub(crate) const LAUNCH_GROUP_TASK_GROUP: u32 = 2;
-
-pub(crate) const MASTER_INFO_ID: u32 = 1;
-pub(crate) const MASTER_INFO_IP: u32 = 2;
-pub(crate) const MASTER_INFO_PORT: u32 = 3;
-
-pub(crate) const OPERATION_TYPE: u32 = 1;
-pub(crate) const OPERATION_LAUNCH: u32 = 2;
-pub(crate) const OPERATION_LAUNCH_GROUP: u32 = 7;
-
-pub(crate) const OPERATION_TYPE_LAUNCH: u64 = 1;
-
-pub(crate) const TASK_GROUP_INFO_TASKS: u32 = 1;
-
-pub(crate) const TASK_INFO_TASK_ID: u32 = 2;
-pub(crate) const TASK_INFO_AGENT_ID: u32 = 3;
-
-pub(crate) const TASK_STATUS_TASK_ID: u32 = 1;
-pub(crate) const TASK_STATUS_STATE: u32 = 2;
-pub(crate) const TASK_STATUS_MESSAGE: u32 = 4;
-pub(crate) const TASK_STATUS_AGENT_ID: u32 = 5;
-pub(crate) const TASK_STATUS_TIMESTAMP: u32 = 6;
-pub(crate) const TASK_STATUS_EXECUTOR_ID: u32 = 7;
-pub(crate) const TASK_STATUS_SOURCE: u32 = 9;
-pub(crate) const TASK_STATUS_REASON: u32 = 10;
-pub(crate) const TASK_STATUS_UUID: u32 = 11;
-
-pub(crate) const TASK_STATUS_SOURCE_MASTER: u64 = 0;
-
-/// Calls and events of the scheduler API.
-pub(crate) mod scheduler {
-    pub(crate) const ACCEPT_OFFER_IDS: u32 = 1;
-    pub(crate) const ACCEPT_OPERATIONS: u32 = 2;
-    pub(crate) const ACCEPT_FILTERS: u32 = 3;
-
-    pub(crate) const ACKNOWLEDGE_AGENT_ID: u32 = 1;
-    pub(crate) const ACKNOWLEDGE_TASK_ID: u32 = 2;
-    pub(crate) const ACKNOWLEDGE_UUID: u32 = 3;
-
-    pub(crate) const CALL_FRAMEWORK_ID: u32 = 1;
-    pub(crate) const CALL_TYPE: u32 = 2;
-    pub(crate) const CALL_SUBSCRIBE: u32 = 3;
-
-    pub(crate) const CALL_TYPE_SUBSCRIBE: u64 = 1;
-
-    pub(crate) const DECLINE_OFFER_IDS: u32 = 1;
-    pub(crate) const DECLINE_FILTERS: u32 = 2;
-
-    pub(crate) const ERROR_MESSAGE: u32 = 1;
-
-    pub(crate) const EVENT_TYPE: u32 = 1;
-    pub(crate) const EVENT_SUBSCRIBED: u32 = 2;
-    pub(crate) const EVENT_OFFERS: u32 = 3;
-    pub(crate) const EVENT_RESCIND: u32 = 4;
-    pub(crate) const EVENT_UPDATE: u32 = 5;
-    pub(crate) const EVENT_MESSAGE: u32 = 6;
-    pub(crate) const EVENT_FAILURE: u32 = 7;
-    pub(crate) const EVENT_ERROR: u32 = 8;
-
-    pub(crate) const EVENT_TYPE_SUBSCRIBED: u64 = 1;
-    pub(crate) const EVENT_TYPE_OFFERS: u64 = 2;
-    pub(crate) const EVENT_TYPE_RESCIND: u64 = 3;
-    pub(crate) const EVENT_TYPE_UPDATE: u64 = 4;
-    pub(crate) const EVENT_TYPE_MESSAGE: u64 = 5;
-    pub(crate) const EVENT_TYPE_FAILURE: u64 = 6;
-    pub(crate) const EVENT_TYPE_ERROR: u64 = 7;
-
-    pub(crate) const FAILURE_AGENT_ID: u32 = 1;
-    pub(crate) const FAILURE_EXECUTOR_ID: u32 = 2;
-    pub(crate) const FAILURE_STATUS: u32 = 3;
-
-    pub(crate) const KILL_TASK_ID: u32 = 1;
-
-    pub(crate) const MESSAGE_AGENT_ID: u32 = 1;
-    pub(crate) const MESSAGE_EXECUTOR_ID: u32 = 2;
-    pub(crate) const MESSAGE_DATA: u32 = 3;
-
-    pub(crate) const OFFERS_OFFERS: u32 = 1;
-
-    pub(crate) const RECONCILE_TASK_ID: u32 = 1;
-    pub(crate) const RECONCILE_TASKS: u32 = 1;
-    pub(crate) const RECONCILE_AGENT_ID: u32 = 2;
-
-    pub(crate) const REQUEST_REQUESTS: u32 = 1;
-
-    pub(crate) const RESCIND_OFFER_ID: u32 = 1;
-
-    pub(crate) const REVIVE_ROLES: u32 = 1;
-
-    pub(crate) const SUBSCRIBE_FRAMEWORK_INFO: u32 = 1;
-    pub(crate) const SUBSCRIBE_SUPPRESSED_ROLES: u32 = 2;
-    pub(crate) const SUBSCRIBE_OFFER_CONSTRAINTS: u32 = 3;
-
-    pub(crate) const SUBSCRIBED_FRAMEWORK_ID: u32 = 1;
-    pub(crate) const SUBSCRIBED_HEARTBEAT_INTERVAL_SECONDS: u32 = 2;
-    pub(crate) const SUBSCRIBED_MASTER_INFO: u32 = 3;
-
-    pub(crate) const SUPPRESS_ROLES: u32 = 1;
-
-    pub(crate) const UPDATE_STATUS: u32 = 1;
+/// Decodes a message. Java and the server have encoded it, so a malformed one counts as empty.
+pub(crate) fn decode<T: Message + Default>(bytes: &[u8]) -> T {
+    T::decode(bytes).unwrap_or_default()
 }
 
-/// Calls and events of the executor API.
-pub(crate) mod executor {
-    pub(crate) const ACKNOWLEDGED_TASK_ID: u32 = 1;
-    pub(crate) const ACKNOWLEDGED_UUID: u32 = 2;
+/// Returns an encoded message with the fields of `changes` set. Protobuf merges concatenated
+/// messages, and the later value wins.
+pub(crate) fn merged(message: &[u8], changes: &impl Message) -> Vec<u8> {
+    [message, &changes.encode_to_vec()].concat()
+}
 
-    pub(crate) const CALL_EXECUTOR_ID: u32 = 1;
-    pub(crate) const CALL_FRAMEWORK_ID: u32 = 2;
-    pub(crate) const CALL_MESSAGE_DATA: u32 = 2;
-    pub(crate) const CALL_TYPE: u32 = 3;
-    pub(crate) const CALL_SUBSCRIBE: u32 = 4;
+/// Returns an encoded `FrameworkInfo` with its ID set, if there is one.
+pub(crate) fn with_framework_id(info: &[u8], id: Option<&[u8]>) -> Vec<u8> {
+    let changes = FrameworkInfo {
+        id: id.map(<[u8]>::to_vec),
+        ..FrameworkInfo::default()
+    };
+    merged(info, &changes)
+}
 
-    pub(crate) const CALL_TYPE_SUBSCRIBE: u64 = 1;
+/// Any message whose only field is a string: an ID, or an error.
+#[derive(Message)]
+pub(crate) struct Text {
+    #[prost(string, required, tag = "1")]
+    pub(crate) value: String,
+}
 
-    pub(crate) const ERROR_MESSAGE: u32 = 1;
+/// Any message of which only the first field matters, and is passed on.
+#[derive(Message)]
+pub(crate) struct Single {
+    #[prost(bytes, required, tag = "1")]
+    pub(crate) value: Vec<u8>,
+}
 
-    pub(crate) const EVENT_TYPE: u32 = 1;
-    pub(crate) const EVENT_MESSAGE_DATA: u32 = 1;
-    pub(crate) const EVENT_SUBSCRIBED: u32 = 2;
-    pub(crate) const EVENT_ACKNOWLEDGED: u32 = 3;
-    pub(crate) const EVENT_LAUNCH: u32 = 4;
-    pub(crate) const EVENT_KILL: u32 = 5;
-    pub(crate) const EVENT_MESSAGE: u32 = 6;
-    pub(crate) const EVENT_ERROR: u32 = 7;
+/// Like [`Single`], for a repeated field.
+#[derive(Message)]
+pub(crate) struct List {
+    #[prost(bytes, repeated, tag = "1")]
+    pub(crate) items: Vec<Vec<u8>>,
+}
 
-    pub(crate) const EVENT_TYPE_SUBSCRIBED: u64 = 1;
-    pub(crate) const EVENT_TYPE_LAUNCH: u64 = 2;
-    pub(crate) const EVENT_TYPE_KILL: u64 = 3;
-    pub(crate) const EVENT_TYPE_ACKNOWLEDGED: u64 = 4;
-    pub(crate) const EVENT_TYPE_MESSAGE: u64 = 5;
-    pub(crate) const EVENT_TYPE_ERROR: u64 = 6;
-    pub(crate) const EVENT_TYPE_SHUTDOWN: u64 = 7;
+#[derive(Message)]
+pub(crate) struct Credential {
+    #[prost(bytes, optional, tag = "1")]
+    pub(crate) principal: Option<Vec<u8>>,
+    #[prost(bytes, required, tag = "2")]
+    pub(crate) secret: Vec<u8>,
+}
 
-    pub(crate) const KILL_TASK_ID: u32 = 1;
+#[derive(Message)]
+pub(crate) struct FrameworkInfo {
+    #[prost(string, optional, tag = "1")]
+    pub(crate) user: Option<String>,
+    #[prost(bytes, optional, tag = "3")]
+    pub(crate) id: Option<Vec<u8>>,
+    #[prost(double, optional, tag = "4")]
+    pub(crate) failover_timeout: Option<f64>,
+    #[prost(string, optional, tag = "6")]
+    pub(crate) role: Option<String>,
+    #[prost(string, optional, tag = "7")]
+    pub(crate) hostname: Option<String>,
+    #[prost(message, repeated, tag = "10")]
+    pub(crate) capabilities: Vec<Capability>,
+    #[prost(string, repeated, tag = "12")]
+    pub(crate) roles: Vec<String>,
+}
 
-    pub(crate) const LAUNCH_TASK: u32 = 1;
+#[derive(Message)]
+pub(crate) struct Capability {
+    #[prost(uint64, required, tag = "1")]
+    pub(crate) kind: u64,
+}
 
-    pub(crate) const SUBSCRIBE_UNACKNOWLEDGED_TASKS: u32 = 1;
-    pub(crate) const SUBSCRIBE_UNACKNOWLEDGED_UPDATES: u32 = 2;
+#[derive(Message)]
+pub(crate) struct MasterInfo {
+    #[prost(string, required, tag = "1")]
+    pub(crate) id: String,
+    #[prost(uint64, required, tag = "2")]
+    pub(crate) ip: u64,
+    #[prost(uint64, required, tag = "3")]
+    pub(crate) port: u64,
+}
 
-    pub(crate) const SUBSCRIBED_EXECUTOR_INFO: u32 = 1;
-    pub(crate) const SUBSCRIBED_FRAMEWORK_INFO: u32 = 2;
-    pub(crate) const SUBSCRIBED_AGENT_INFO: u32 = 3;
+/// `launch` lists `TaskInfo`s.
+#[derive(Message)]
+pub(crate) struct Operation {
+    #[prost(uint64, required, tag = "1")]
+    pub(crate) kind: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) launch: Option<List>,
+    #[prost(message, optional, tag = "7")]
+    pub(crate) launch_group: Option<LaunchGroup>,
+}
 
-    pub(crate) const UPDATE_STATUS: u32 = 1;
+#[derive(Message)]
+pub(crate) struct LaunchGroup {
+    #[prost(message, required, tag = "2")]
+    pub(crate) task_group: List,
+}
+
+#[derive(Message)]
+pub(crate) struct TaskInfo {
+    #[prost(bytes, required, tag = "2")]
+    pub(crate) task_id: Vec<u8>,
+    #[prost(bytes, required, tag = "3")]
+    pub(crate) agent_id: Vec<u8>,
+}
+
+#[derive(Message)]
+pub(crate) struct TaskStatus {
+    #[prost(bytes, optional, tag = "1")]
+    pub(crate) task_id: Option<Vec<u8>>,
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) state: Option<u64>,
+    #[prost(string, optional, tag = "4")]
+    pub(crate) message: Option<String>,
+    #[prost(bytes, optional, tag = "5")]
+    pub(crate) agent_id: Option<Vec<u8>>,
+    #[prost(double, optional, tag = "6")]
+    pub(crate) timestamp: Option<f64>,
+    #[prost(bytes, optional, tag = "7")]
+    pub(crate) executor_id: Option<Vec<u8>>,
+    #[prost(uint64, optional, tag = "9")]
+    pub(crate) source: Option<u64>,
+    #[prost(uint64, optional, tag = "10")]
+    pub(crate) reason: Option<u64>,
+    #[prost(bytes, optional, tag = "11")]
+    pub(crate) uuid: Option<Vec<u8>>,
 }

@@ -1,7 +1,5 @@
 //! Calls to the master or the agent, and their outcomes.
 
-use crate::frames::ProtoBuilder;
-
 /// Maximum number of retries of a call when the master does not recognise the call's stream ID.
 const STALE_RETRIES_MAX: u32 = 3;
 
@@ -26,18 +24,12 @@ pub(crate) struct CallType {
     pub(super) name: &'static str,
     /// The number of the call type in the protobuf enum `Call.Type`.
     pub(super) number: u64,
-    /// Number of the protobuf field of `Call` that holds the call's body.
-    pub(super) field: u32,
 }
 
 impl CallType {
     /// Creates a call type.
-    pub(super) const fn new(name: &'static str, number: u64, field: u32) -> Self {
-        Self {
-            name,
-            number,
-            field,
-        }
+    pub(super) const fn new(name: &'static str, number: u64) -> Self {
+        Self { name, number }
     }
 }
 
@@ -46,8 +38,8 @@ impl CallType {
 pub(crate) struct DriverCall {
     /// The call's type.
     pub(crate) kind: CallType,
-    /// The encoded body. TEARDOWN has none.
-    pub(crate) body: Option<Vec<u8>>,
+    /// The encoded `Call`, which may lack its IDs and its type.
+    pub(crate) body: Vec<u8>,
     /// Whether the call is safe to send twice.
     pub(crate) is_idempotent: bool,
     /// The tasks that the call launches.
@@ -59,20 +51,11 @@ pub(crate) struct DriverCall {
 }
 
 impl DriverCall {
-    /// Creates an idempotent call with a body.
-    pub(super) fn new(kind: CallType, body: ProtoBuilder) -> Self {
-        let body = Some(body.build());
-        Self {
-            body,
-            ..Self::without_body(kind)
-        }
-    }
-
-    /// Creates an idempotent call without a body.
-    pub(super) fn without_body(kind: CallType) -> Self {
+    /// Creates an idempotent call.
+    pub(super) fn new(kind: CallType, body: Vec<u8>) -> Self {
         Self {
             kind,
-            body: None,
+            body,
             is_idempotent: true,
             launches: Vec::new(),
             stale_count: 0,
@@ -108,7 +91,7 @@ impl DriverCall {
 
     /// Approximate memory use in bytes.
     pub(super) fn size(&self) -> usize {
-        64 + self.body.as_ref().map_or(0, Vec::len)
+        64 + self.body.len()
     }
 }
 

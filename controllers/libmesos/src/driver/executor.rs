@@ -1,17 +1,16 @@
 //! The executor protocol: `MesosExecutorDriver`.
-//!
-//! Field and enum numbers come from `Call`, `Event` and their nested messages in
-//! `mesos/v1/executor/executor.proto`.
+
+use prost::Message as _;
 
 use super::{
     CallType, Callback, CallbackArgument, DriverCall, DriverProtocol, DriverState, DriverStatus,
     MesosDriver, UnixSeconds,
 };
-use crate::frames::{self, ProtoBuilder};
-use crate::proto::{self, executor as api};
+use crate::proto::executor::{self as api, Call};
+use crate::proto::{self, Single, TaskInfo, TaskStatus, Text};
 
-const UPDATE: CallType = CallType::new("UPDATE", 2, 5);
-const MESSAGE: CallType = CallType::new("MESSAGE", 3, 6);
+const UPDATE: CallType = CallType::new("UPDATE", 2);
+const MESSAGE: CallType = CallType::new("MESSAGE", 3);
 
 /// `TaskState` TASK_STAGING, which only the master may report.
 const TASK_STAGING: u64 = 6;
@@ -92,8 +91,8 @@ fn parse_duration_ms(text: &str) -> Option<u64> {
 #[derive(Debug)]
 struct UnacknowledgedUpdate {
     uuid: Vec<u8>,
-    /// The encoded `Call.Update` message.
-    body: Vec<u8>,
+    /// The encoded `TaskStatus`.
+    status: Vec<u8>,
 }
 
 /// The executor-specific state of a driver.
@@ -120,11 +119,13 @@ impl ExecutorProtocol {
         }
     }
 
-    fn call_with_ids(&self) -> ProtoBuilder {
-        let id = |value: &str| ProtoBuilder::new().bytes(proto::ID_VALUE, value).build();
-        ProtoBuilder::new()
-            .bytes(api::CALL_EXECUTOR_ID, id(&self.environment.executor_id))
-            .bytes(api::CALL_FRAMEWORK_ID, id(&self.environment.framework_id))
+    fn envelope(&self, kind: u64) -> Call {
+        Call {
+            executor_id: Some(encode_id(&self.environment.executor_id)),
+            framework_id: Some(encode_id(&self.environment.framework_id)),
+            kind: Some(kind),
+            ..Call::default()
+        }
     }
 
     fn shut_down(&mut self, shared: &mut DriverState, reason: &str) {
@@ -135,19 +136,15 @@ impl ExecutorProtocol {
         }
     }
 
-    fn on_subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
-        let message = |class, field| {
-            let bytes = frames::bytes(event, field).unwrap_or_default();
-            CallbackArgument::Message(class, bytes.to_vec())
-        };
+    fn on_subscribed(&mut self, shared: &mut DriverState, event: api::Subscribed) {
         shared.is_connected = true;
-        let agent = message("SlaveInfo", api::SUBSCRIBED_AGENT_INFO);
+        let agent = CallbackArgument::Message("SlaveInfo", event.agent_info);
         if self.has_registered {
             shared.queue_callback(Callback::new("reregistered", vec![agent]));
         } else {
             let arguments = vec![
-                message("ExecutorInfo", api::SUBSCRIBED_EXECUTOR_INFO),
-                message("FrameworkInfo", api::SUBSCRIBED_FRAMEWORK_INFO),
+                CallbackArgument::Message("ExecutorInfo", event.executor_info),
+                CallbackArgument::Message("FrameworkInfo", event.framework_info),
                 agent,
             ];
             shared.queue_callback(Callback::new("registered", arguments));
@@ -155,97 +152,81 @@ impl ExecutorProtocol {
         self.has_registered = true;
     }
 
-    fn on_acknowledged(&mut self, event: &[u8]) {
-        let uuid = frames::bytes(event, api::ACKNOWLEDGED_UUID);
-        self.updates
-            .retain(|update| Some(update.uuid.as_slice()) != uuid);
-        let task = frames::bytes(event, api::ACKNOWLEDGED_TASK_ID);
+    fn on_acknowledged(&mut self, event: &api::Acknowledged) {
+        self.updates.retain(|update| update.uuid != event.uuid);
         self.tasks
-            .retain(|info| frames::bytes(info, proto::TASK_INFO_TASK_ID) != task);
+            .retain(|task| proto::decode::<TaskInfo>(task).task_id != event.task_id);
     }
 
     /// Fills in the status fields that the agent requires: source, IDs, timestamp and UUID.
-    fn complete_status(&self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> ProtoBuilder {
-        let id = |value: &str| ProtoBuilder::new().bytes(proto::ID_VALUE, value).build();
-        ProtoBuilder::from_bytes(frames::without(
-            status,
-            &[
-                proto::TASK_STATUS_AGENT_ID,
-                proto::TASK_STATUS_TIMESTAMP,
-                proto::TASK_STATUS_EXECUTOR_ID,
-                proto::TASK_STATUS_SOURCE,
-                proto::TASK_STATUS_UUID,
-            ],
-        ))
-        .bytes(proto::TASK_STATUS_AGENT_ID, id(&self.environment.agent_id))
-        .double(proto::TASK_STATUS_TIMESTAMP, now)
-        .bytes(
-            proto::TASK_STATUS_EXECUTOR_ID,
-            id(&self.environment.executor_id),
-        )
-        .number(proto::TASK_STATUS_SOURCE, SOURCE_EXECUTOR)
-        .bytes(proto::TASK_STATUS_UUID, uuid)
+    fn complete_status(&self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> Vec<u8> {
+        let required = TaskStatus {
+            agent_id: Some(encode_id(&self.environment.agent_id)),
+            timestamp: Some(now),
+            executor_id: Some(encode_id(&self.environment.executor_id)),
+            source: Some(SOURCE_EXECUTOR),
+            uuid: Some(uuid.to_vec()),
+            ..TaskStatus::default()
+        };
+        proto::merged(status, &required)
     }
+}
+
+fn encode_id(id: &str) -> Vec<u8> {
+    let value = id.to_owned();
+    Text { value }.encode_to_vec()
 }
 
 impl DriverProtocol for ExecutorProtocol {
     const PATH: &'static str = "/api/v1/executor";
 
     fn encode_subscribe(&self) -> Vec<u8> {
-        let subscribe = ProtoBuilder::new()
-            .repeated(api::SUBSCRIBE_UNACKNOWLEDGED_TASKS, &self.tasks)
-            .repeated(
-                api::SUBSCRIBE_UNACKNOWLEDGED_UPDATES,
-                self.updates.iter().map(|update| &update.body),
-            );
-        self.call_with_ids()
-            .number(api::CALL_TYPE, api::CALL_TYPE_SUBSCRIBE)
-            .bytes(api::CALL_SUBSCRIBE, subscribe.build())
-            .build()
+        let updates = self.updates.iter().map(|update| Single {
+            value: update.status.clone(),
+        });
+        let call = Call {
+            subscribe: Some(api::Subscribe {
+                unacknowledged_tasks: self.tasks.clone(),
+                unacknowledged_updates: updates.collect(),
+            }),
+            ..self.envelope(api::CALL_SUBSCRIBE)
+        };
+        call.encode_to_vec()
     }
 
     fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>> {
-        let envelope = self
-            .call_with_ids()
-            .number(api::CALL_TYPE, call.kind.number);
-        Some(envelope.repeated(call.kind.field, &call.body).build())
+        Some(proto::merged(&call.body, &self.envelope(call.kind.number)))
     }
 
     fn on_event(&mut self, shared: &mut DriverState, event: &[u8]) {
         if self.is_shutting_down {
             return;
         }
-        let part = |field| frames::bytes(event, field).unwrap_or_default();
-        match frames::number(event, api::EVENT_TYPE).unwrap_or_default() {
-            api::EVENT_TYPE_SUBSCRIBED => self.on_subscribed(shared, part(api::EVENT_SUBSCRIBED)),
-            api::EVENT_TYPE_LAUNCH => {
-                let task = frames::bytes(part(api::EVENT_LAUNCH), api::LAUNCH_TASK)
-                    .unwrap_or_default()
-                    .to_vec();
+        let event: api::Event = proto::decode(event);
+        match event.kind {
+            api::EVENT_SUBSCRIBED => {
+                self.on_subscribed(shared, event.subscribed.unwrap_or_default());
+            }
+            api::EVENT_LAUNCH => {
+                let task = event.launch.unwrap_or_default().value;
                 self.tasks.push(task.clone());
                 let task = CallbackArgument::Message("TaskInfo", task);
                 shared.queue_callback(Callback::new("launchTask", vec![task]));
             }
-            api::EVENT_TYPE_KILL => {
-                let task = frames::bytes(part(api::EVENT_KILL), api::KILL_TASK_ID)
-                    .unwrap_or_default()
-                    .to_vec();
+            api::EVENT_KILL => {
+                let task = event.kill.unwrap_or_default().value;
                 let task = CallbackArgument::Message("TaskID", task);
                 shared.queue_callback(Callback::new("killTask", vec![task]));
             }
-            api::EVENT_TYPE_ACKNOWLEDGED => self.on_acknowledged(part(api::EVENT_ACKNOWLEDGED)),
-            api::EVENT_TYPE_MESSAGE => {
-                let data = frames::bytes(part(api::EVENT_MESSAGE), api::EVENT_MESSAGE_DATA)
-                    .unwrap_or_default()
-                    .to_vec();
-                shared.queue_callback(Callback::new(
-                    "frameworkMessage",
-                    vec![CallbackArgument::Bytes(data)],
-                ));
+            api::EVENT_ACKNOWLEDGED => {
+                self.on_acknowledged(&event.acknowledged.unwrap_or_default());
             }
-            api::EVENT_TYPE_ERROR => shared
-                .fail(frames::text(part(api::EVENT_ERROR), api::ERROR_MESSAGE).unwrap_or_default()),
-            api::EVENT_TYPE_SHUTDOWN => {
+            api::EVENT_MESSAGE => {
+                let data = CallbackArgument::Bytes(event.message.unwrap_or_default().value);
+                shared.queue_callback(Callback::new("frameworkMessage", vec![data]));
+            }
+            api::EVENT_ERROR => shared.fail(event.error.unwrap_or_default().value),
+            api::EVENT_SHUTDOWN => {
                 self.shut_down(shared, "the agent requested shutdown of this executor")
             }
             // Ignore heartbeats, task groups (only sent to the default executor) and unknown
@@ -310,18 +291,20 @@ impl MesosDriver<ExecutorProtocol> {
         if shared.status != DriverStatus::Running {
             return shared.status;
         }
-        if frames::number(status, proto::TASK_STATUS_STATE) == Some(TASK_STAGING) {
+        if proto::decode::<TaskStatus>(status).state == Some(TASK_STAGING) {
             shared.fail("an executor may not report TASK_STAGING".to_owned());
             return shared.status;
         }
-        let status = protocol.complete_status(status, uuid, now).build();
-        let body = ProtoBuilder::new().bytes(api::UPDATE_STATUS, status);
-        let call = DriverCall::new(UPDATE, body);
+        let status = protocol.complete_status(status, uuid, now);
         protocol.updates.push(UnacknowledgedUpdate {
             uuid: uuid.to_vec(),
-            body: call.body.clone().unwrap_or_default(),
+            status: status.clone(),
         });
-        shared.send_or_drop(call);
+        let call = Call {
+            update: Some(Single { value: status }),
+            ..Call::default()
+        };
+        shared.send_or_drop(DriverCall::new(UPDATE, call.encode_to_vec()));
         shared.status
     }
 
@@ -329,13 +312,12 @@ impl MesosDriver<ExecutorProtocol> {
     pub(crate) fn send_message(&mut self, data: &[u8]) -> DriverStatus {
         let shared = &mut self.shared;
         if shared.status == DriverStatus::Running {
-            shared.send_or_drop(
-                DriverCall::new(
-                    MESSAGE,
-                    ProtoBuilder::new().bytes(api::CALL_MESSAGE_DATA, data),
-                )
-                .non_idempotent(),
-            );
+            let data = data.to_vec();
+            let call = Call {
+                message: Some(api::FrameworkMessage { data }),
+                ..Call::default()
+            };
+            shared.send_or_drop(DriverCall::new(MESSAGE, call.encode_to_vec()).non_idempotent());
         }
         shared.status
     }

@@ -4,23 +4,21 @@
 //! The library reports `connected` once it has a connection, and the application then sends
 //! SUBSCRIBE. After `disconnected`, both steps repeat (`scheduler/scheduler.cpp` in Mesos).
 
+use prost::Message as _;
+
 use super::scheduler::idle_timeout_ms;
 use super::{
     CallType, Callback, CallbackArgument, DriverCall, DriverProtocol, DriverState, DriverStatus,
     MesosDriver, UnixSeconds,
 };
-use crate::frames::{self, ProtoBuilder};
-use crate::proto::{self, scheduler as api};
+use crate::proto::scheduler::{self as api, Call, CallBody, Event};
+use crate::proto::{self, FrameworkInfo, Text};
 
 // Numbers of `Call.Type`.
 const SUBSCRIBE: u64 = 1;
 const TEARDOWN: u64 = 2;
 const ACCEPT: u64 = 3;
 const MESSAGE: u64 = 10;
-
-// Numbers of `Event.Type`.
-const SUBSCRIBED: u64 = 1;
-const ERROR: u64 = 7;
 
 /// The progress of one connection.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,7 +52,7 @@ impl V1Protocol {
 
     /// Returns whether a `Call` is a TEARDOWN.
     pub(crate) fn is_teardown(call: &[u8]) -> bool {
-        frames::number(call, api::CALL_TYPE) == Some(TEARDOWN)
+        proto::decode::<Call>(call).kind == Some(TEARDOWN)
     }
 
     /// Converts the driver's `error` callback, which a v1 scheduler lacks, to an ERROR event.
@@ -65,17 +63,12 @@ impl V1Protocol {
         }
     }
 
-    fn on_subscribed(&mut self, shared: &mut DriverState, subscribed: &[u8]) {
+    fn on_subscribed(&mut self, shared: &mut DriverState, subscribed: &api::Subscribed) {
         self.idle_timeout_ms = idle_timeout_ms(subscribed);
-        if let Some(info) = &mut self.v0_info {
-            let others =
-                ProtoBuilder::from_bytes(frames::without(info, &[proto::FRAMEWORK_INFO_ID]));
-            *info = others
-                .repeated(
-                    proto::FRAMEWORK_INFO_ID,
-                    frames::bytes(subscribed, api::SUBSCRIBED_FRAMEWORK_ID),
-                )
-                .build();
+        if let Some(info) = &mut self.v0_info
+            && proto::decode::<FrameworkInfo>(info).id != subscribed.framework_id
+        {
+            *info = proto::with_framework_id(info, subscribed.framework_id.as_deref());
         }
         // A call that was in flight when the last stream broke has been queued again.
         shared.clear_calls();
@@ -88,26 +81,24 @@ impl DriverProtocol for V1Protocol {
 
     fn encode_subscribe(&self) -> Vec<u8> {
         match (&self.v0_info, &self.phase) {
-            (Some(info), _) => ProtoBuilder::new()
-                .repeated(
-                    api::CALL_FRAMEWORK_ID,
-                    frames::bytes(info, proto::FRAMEWORK_INFO_ID),
-                )
-                .number(api::CALL_TYPE, SUBSCRIBE)
-                .bytes(
-                    api::CALL_SUBSCRIBE,
-                    ProtoBuilder::new()
-                        .bytes(api::SUBSCRIBE_FRAMEWORK_INFO, info)
-                        .build(),
-                )
-                .build(),
+            (Some(info), _) => {
+                let call = Call {
+                    framework_id: proto::decode::<FrameworkInfo>(info).id,
+                    kind: Some(SUBSCRIBE),
+                    body: Some(CallBody::Subscribe(api::Subscribe {
+                        framework_info: info.clone(),
+                        ..Default::default()
+                    })),
+                };
+                call.encode_to_vec()
+            }
             (None, V1Phase::Subscribing(call)) => call.clone(),
             (None, V1Phase::Disconnected | V1Phase::Connected) => Vec::new(),
         }
     }
 
     fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>> {
-        call.body.clone()
+        Some(call.body.clone())
     }
 
     fn on_connect(&mut self, shared: &mut DriverState) {
@@ -135,14 +126,14 @@ impl DriverProtocol for V1Protocol {
         if self.has_left_connection() {
             return;
         }
-        let part = |field| frames::bytes(event, field).unwrap_or_default();
-        match frames::number(event, api::EVENT_TYPE) {
-            Some(SUBSCRIBED) => self.on_subscribed(shared, part(api::EVENT_SUBSCRIBED)),
+        let decoded: Event = proto::decode(event);
+        match decoded.kind {
+            api::EVENT_SUBSCRIBED => {
+                self.on_subscribed(shared, &decoded.subscribed.unwrap_or_default());
+            }
             // A `V0Mesos` is a driver, so an error ends it.
-            Some(ERROR) if self.v0_info.is_some() => {
-                return shared.fail(
-                    frames::text(part(api::EVENT_ERROR), api::ERROR_MESSAGE).unwrap_or_default(),
-                );
+            api::EVENT_ERROR if self.v0_info.is_some() => {
+                return shared.fail(decoded.error.unwrap_or_default().value);
             }
             _ => {}
         }
@@ -183,12 +174,12 @@ impl MesosDriver<V1Protocol> {
     /// the connection is dropped.
     pub(crate) fn send(&mut self, call: Vec<u8>) {
         let Self { protocol, shared } = self;
-        let kind = frames::number(&call, api::CALL_TYPE).unwrap_or_default();
+        let kind = proto::decode::<Call>(&call).kind.unwrap_or_default();
         let is_running = shared.status == DriverStatus::Running;
         if is_running && kind == SUBSCRIBE && protocol.phase == V1Phase::Connected {
             protocol.phase = V1Phase::Subscribing(call);
         } else if is_running && kind != SUBSCRIBE && shared.is_connected {
-            let call = DriverCall::new(CallType::new("", kind, 0), ProtoBuilder::from_bytes(call));
+            let call = DriverCall::new(CallType::new("", kind), call);
             shared.send_or_drop(match kind {
                 ACCEPT | MESSAGE => call.non_idempotent(),
                 _ => call,
@@ -215,21 +206,20 @@ fn received(event: Vec<u8>) -> Callback {
 }
 
 fn error_event(message: &str) -> Callback {
-    let error = ProtoBuilder::new()
-        .bytes(api::ERROR_MESSAGE, message)
-        .build();
-    received(
-        ProtoBuilder::new()
-            .number(api::EVENT_TYPE, ERROR)
-            .bytes(api::EVENT_ERROR, error)
-            .build(),
-    )
+    let value = message.to_owned();
+    let event = Event {
+        kind: api::EVENT_ERROR,
+        error: Some(Text { value }),
+        ..Event::default()
+    };
+    received(event.encode_to_vec())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::driver::CallOutcome;
+    use crate::fields::{self, ProtoBuilder};
 
     type V1Driver = MesosDriver<V1Protocol>;
 
@@ -303,10 +293,10 @@ mod tests {
         driver.send(call(SUBSCRIBE));
         driver.on_event(&subscribed());
         let again = driver.protocol.encode_subscribe();
-        let info = frames::bytes(&again, 3).and_then(|body| frames::bytes(body, 1));
-        let fields = [2, 3].map(|field| frames::text(info.unwrap(), field).unwrap());
+        let info = fields::bytes(&again, 3).and_then(|body| fields::bytes(body, 1));
+        let fields = [2, 3].map(|field| fields::text(info.unwrap(), field).unwrap());
         assert_eq!(fields, ["name", "id"]);
-        assert_eq!(frames::text(&again, 1).unwrap(), "id");
+        assert_eq!(fields::text(&again, 1).unwrap(), "id");
         driver.send(call(TEARDOWN));
         assert_eq!(driver.status(), DriverStatus::Stopped);
         assert_eq!(driver.next_call().unwrap().1, call(TEARDOWN));

@@ -1,15 +1,30 @@
 //! TCP and TLS connections: HTTP calls with their responses, and event streams.
+//!
+//! The drivers and Java's callers block. Each connection therefore has a runtime without threads,
+//! which runs hyper while the caller waits. A stream that nobody reads stays in the socket.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{HOST, LOCATION};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Runtime;
+
 use super::tls;
-use crate::frames::RecordIoReader;
-use crate::http::{self, CallResponseHead, HttpBodyDecoder};
 use crate::masters::HTTPS;
+use crate::record_io::RecordIoReader;
 
 /// Connect timeout. A live server accepts within milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,21 +38,44 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response body. The largest holds a log entry of 4 MiB in base64.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
+/// Builds the `Authorization` value for `user:password`.
+pub(super) fn basic(pair: impl AsRef<[u8]>) -> String {
+    format!("Basic {}", STANDARD.encode(pair))
+}
+
+/// Connects to `host:port`, for blocking calls. Every address of the host is tried.
+pub(super) fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let mut failure = io::Error::new(ErrorKind::NotFound, "the host has no address");
+    for target in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&target, CONNECT_TIMEOUT) {
+            Ok(socket) => {
+                socket.set_nodelay(true)?;
+                socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+                socket.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+                return Ok(socket);
+            }
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
 /// A connection to a server.
 #[derive(Debug)]
 pub(super) struct MasterConnection {
+    sender: SendRequest<Full<Bytes>>,
+    runtime: Runtime,
+    /// A second handle on hyper's socket, by which another thread can hang up.
     socket: Arc<TcpStream>,
-    tls: Option<Box<rustls::ClientConnection>>,
     address: String,
-    /// Bytes received but not yet consumed.
-    unread: Vec<u8>,
 }
 
 /// The response to a call.
 #[derive(Debug)]
 pub(super) struct CallResponse {
-    /// Status code and headers.
-    pub(super) head: CallResponseHead,
+    pub(super) status: u16,
+    /// The target of a redirect.
+    pub(super) location: Option<String>,
     /// The body.
     pub(super) text: String,
 }
@@ -46,35 +84,34 @@ impl MasterConnection {
     /// Connects to a master, with TLS if its address or the environment requires it.
     pub(super) fn open_master(address: &str) -> io::Result<Self> {
         let config = tls::client_config(address.starts_with(HTTPS)).map_err(io::Error::other)?;
-        let host = address.trim_start_matches(HTTPS);
-        let mut connection = Self::open(host)?;
-        address.clone_into(&mut connection.address);
-        if let Some(config) = config {
-            connection.tls = Some(Box::new(tls::handshake(config, host, &connection.socket)?));
-        }
-        Ok(connection)
+        Self::connect(address, config)
     }
 
-    /// Connects to `host:port` without TLS. Every address of the host is tried.
+    /// Connects to `host:port` without TLS.
     pub(super) fn open(address: &str) -> io::Result<Self> {
-        let mut failure = io::Error::new(ErrorKind::NotFound, "the host has no address");
-        for target in address.to_socket_addrs()? {
-            match TcpStream::connect_timeout(&target, CONNECT_TIMEOUT) {
-                Ok(socket) => {
-                    socket.set_nodelay(true)?;
-                    socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-                    socket.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
-                    return Ok(Self {
-                        socket: Arc::new(socket),
-                        tls: None,
-                        address: address.to_owned(),
-                        unread: Vec::new(),
-                    });
-                }
-                Err(error) => failure = error,
+        Self::connect(address, None)
+    }
+
+    fn connect(address: &str, config: Option<ClientConfig>) -> io::Result<Self> {
+        let host = address.trim_start_matches(HTTPS);
+        let socket = connect_tcp(host)?;
+        socket.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let sender = wait(&runtime, RESPONSE_TIMEOUT, async {
+            let stream = tokio::net::TcpStream::from_std(socket.try_clone()?)?;
+            match config {
+                Some(config) => start_http(tls::handshake(config, host, stream).await?).await,
+                None => start_http(stream).await,
             }
-        }
-        Err(failure)
+        })??;
+        Ok(Self {
+            sender,
+            runtime,
+            socket: Arc::new(socket),
+            address: address.to_owned(),
+        })
     }
 
     /// The address that the connection was opened with.
@@ -82,15 +119,15 @@ impl MasterConnection {
         &self.address
     }
 
-    /// Whether the server has kept the connection open since the last response.
-    pub(super) fn is_idle(&self) -> bool {
-        let peek = || {
-            self.socket.set_nonblocking(true)?;
-            let peeked = self.socket.peek(&mut [0]);
-            self.socket.set_nonblocking(false)?;
-            peeked
-        };
-        self.unread.is_empty() && peek().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    /// Returns the connection if the server has kept it open since the last response.
+    pub(super) fn if_idle(mut self) -> Option<Self> {
+        // hyper has not run since then, so only the socket knows whether the server hung up.
+        let peeked = self.socket.peek(&mut [0]);
+        if !peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            return None;
+        }
+        let ready = wait(&self.runtime, RESPONSE_TIMEOUT, self.sender.ready());
+        matches!(ready, Ok(Ok(()))).then_some(self)
     }
 
     /// Posts a call and reads the whole response.
@@ -100,103 +137,56 @@ impl MasterConnection {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> io::Result<CallResponse> {
-        let head = self.post(path, headers, body)?;
-        self.read_response(head)
+        let response = self.post(path, headers, body)?;
+        self.read_response(response)
     }
 
-    /// Posts a call and reads the response head.
     fn post(
         &mut self,
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> io::Result<CallResponseHead> {
-        let mut request = http::post(
-            self.address.trim_start_matches(HTTPS),
-            path,
-            body.len(),
-            headers,
-        );
-        request.extend_from_slice(body);
-        self.write_all(&request)?;
-        self.flush()?;
-        loop {
-            if let Some((head, start)) =
-                CallResponseHead::parse(&self.unread).map_err(io::Error::other)?
-            {
-                self.unread.drain(..start);
-                // Skip interim responses (100 Continue).
-                if head.status >= 200 {
-                    return Ok(head);
-                }
-            } else if self.fill()? == 0 {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
+    ) -> io::Result<Response<Incoming>> {
+        let mut request = Request::post(path).header(HOST, self.address.trim_start_matches(HTTPS));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
         }
+        let request = request.body(Full::from(body.to_vec()));
+        let response = self.sender.send_request(request.map_err(io::Error::other)?);
+        wait(&self.runtime, RESPONSE_TIMEOUT, response)?.map_err(io::Error::other)
     }
 
-    /// Reads the body that follows a response head.
-    fn read_response(&mut self, head: CallResponseHead) -> io::Result<CallResponse> {
-        let mut body = HttpBodyDecoder::from_head(&head);
-        let mut text = Vec::new();
-        while !body.is_done() && text.len() < RESPONSE_BYTES_MAX {
-            if self.unread.is_empty() && self.fill()? == 0 {
-                if body.is_done_at_close() {
-                    break;
-                }
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            let unread = std::mem::take(&mut self.unread);
-            body.feed(&unread, &mut text).map_err(io::Error::other)?;
-        }
-        let text = String::from_utf8_lossy(&text).trim().to_owned();
-        Ok(CallResponse { head, text })
-    }
-
-    /// Waits for more bytes. Returns 0 when the connection is closed.
-    fn fill(&mut self) -> io::Result<usize> {
-        let mut bytes = [0; 16 << 10];
-        loop {
-            match self.read(&mut bytes) {
-                Ok(read) => {
-                    self.unread.extend_from_slice(&bytes[..read]);
-                    return Ok(read);
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // A TLS connection that ends without a closing alert.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Err(io::Error::other("timed out waiting for the server"));
-                }
-                Err(error) => return Err(error),
-            }
-        }
+    fn read_response(&self, response: Response<Incoming>) -> io::Result<CallResponse> {
+        let status = response.status().as_u16();
+        let location = header(&response, LOCATION.as_str()).map(str::to_owned);
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
+        let body = wait(&self.runtime, RESPONSE_TIMEOUT, body)?.map_err(io::Error::other)?;
+        Ok(CallResponse {
+            status,
+            location,
+            text: String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
+        })
     }
 }
 
-impl Read for MasterConnection {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        match self.tls.as_deref_mut() {
-            Some(tls) => rustls::Stream::new(tls, &mut &*self.socket).read(bytes),
-            None => (&*self.socket).read(bytes),
-        }
-    }
+async fn start_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> io::Result<SendRequest<Full<Bytes>>> {
+    let started = http1::handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = started.map_err(io::Error::other)?;
+    tokio::spawn(connection);
+    Ok(sender)
 }
 
-impl Write for MasterConnection {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.tls.as_deref_mut() {
-            Some(tls) => rustls::Stream::new(tls, &mut &*self.socket).write(bytes),
-            None => (&*self.socket).write(bytes),
-        }
-    }
+/// Blocks until a future completes.
+fn wait<T>(runtime: &Runtime, limit: Duration, future: impl Future<Output = T>) -> io::Result<T> {
+    runtime
+        .block_on(async { tokio::time::timeout(limit, future).await })
+        .map_err(|_elapsed| io::Error::other("timed out waiting for the server"))
+}
 
-    fn flush(&mut self) -> io::Result<()> {
-        match self.tls.as_deref_mut() {
-            Some(tls) => rustls::Stream::new(tls, &mut &*self.socket).flush(),
-            None => Ok(()),
-        }
-    }
+fn header<'a>(response: &'a Response<Incoming>, name: &str) -> Option<&'a str> {
+    response.headers().get(name)?.to_str().ok()
 }
 
 /// Returns those of the addresses (`ip:port`) that accept a connection.
@@ -220,11 +210,9 @@ pub(super) fn hang_up(socket: &TcpStream) {
 /// A stream of events.
 #[derive(Debug)]
 pub(super) struct SubscriptionStream {
+    response: Response<Incoming>,
     connection: MasterConnection,
-    body: HttpBodyDecoder,
     records: RecordIoReader,
-    /// The head of the response that opened the stream.
-    pub(super) head: CallResponseHead,
 }
 
 impl SubscriptionStream {
@@ -235,17 +223,14 @@ impl SubscriptionStream {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> io::Result<Result<Self, CallResponse>> {
-        let head = connection.post(path, headers, body)?;
-        if head.status != 200 {
-            return connection.read_response(head).map(Err);
+        let response = connection.post(path, headers, body)?;
+        if response.status() != 200 {
+            return connection.read_response(response).map(Err);
         }
-        let body = HttpBodyDecoder::from_head(&head);
-        let records = RecordIoReader::default();
         Ok(Ok(Self {
+            response,
             connection,
-            body,
-            records,
-            head,
+            records: RecordIoReader::default(),
         }))
     }
 
@@ -254,33 +239,28 @@ impl SubscriptionStream {
         &self.connection.address
     }
 
+    /// Returns a header of the response that opened the stream.
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        header(&self.response, name)
+    }
+
     /// Returns the socket, so that the caller can close the stream with `hang_up`.
     pub(super) fn socket(&self) -> Arc<TcpStream> {
         Arc::clone(&self.connection.socket)
     }
 
-    /// Sets the timeout for the next record. `None` means no timeout.
-    pub(super) fn set_idle_timeout(&self, idle_timeout: Option<Duration>) -> io::Result<()> {
-        self.connection.socket.set_read_timeout(idle_timeout)
-    }
-
-    /// Returns the next event, or `None` at the end of the stream.
-    pub(super) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+    /// Returns the next event, or `None` when the stream ends or breaks.
+    pub(super) fn next(&mut self, idle_timeout: Option<Duration>) -> io::Result<Option<Vec<u8>>> {
+        let limit = idle_timeout.unwrap_or(Duration::MAX);
         loop {
             if let Some(record) = self.records.take().map_err(io::Error::other)? {
                 return Ok(Some(record));
             }
-            if self.body.is_done()
-                || self.connection.unread.is_empty() && self.connection.fill()? == 0
-            {
+            let frame = self.response.body_mut().frame();
+            let Some(Ok(frame)) = wait(&self.connection.runtime, limit, frame)? else {
                 return Ok(None);
-            }
-            let mut bytes = Vec::new();
-            let unread = std::mem::take(&mut self.connection.unread);
-            self.body
-                .feed(&unread, &mut bytes)
-                .map_err(io::Error::other)?;
-            self.records.feed(&bytes);
+            };
+            self.records.feed(&frame.into_data().unwrap_or_default());
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Master detection: resolves the current master addresses.
 
 use std::io::{self, Read, Write};
+use std::net::TcpStream;
 
-use super::connection::MasterConnection;
+use super::connection::connect_tcp;
 use crate::masters::{self, MasterLocation};
 use crate::zookeeper;
 
@@ -40,7 +41,7 @@ pub(super) fn resolve_masters(location: &MasterLocation) -> Result<Vec<String>, 
 /// order.
 fn query_zookeeper(host: &str, path: &str) -> io::Result<Vec<String>> {
     let to_io_error = |error: i32| io::Error::other(format!("error {error} for {path}"));
-    let mut connection = MasterConnection::open(host)?;
+    let mut connection = connect_tcp(host)?;
     round_trip(&mut connection, &zookeeper::connect_request())?;
     let names = round_trip(&mut connection, &zookeeper::children_request(path))?;
     let names = zookeeper::master_znodes(zookeeper::parse_children(&names).map_err(to_io_error)?);
@@ -55,7 +56,7 @@ fn query_zookeeper(host: &str, path: &str) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-fn round_trip(connection: &mut MasterConnection, frame: &[u8]) -> io::Result<Vec<u8>> {
+fn round_trip(connection: &mut TcpStream, frame: &[u8]) -> io::Result<Vec<u8>> {
     connection.write_all(frame)?;
     let mut length = [0; 4];
     connection.read_exact(&mut length)?;

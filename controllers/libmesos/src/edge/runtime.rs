@@ -305,11 +305,11 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             }
         };
         let redirect = response
-            .head
-            .header("location")
+            .location
+            .as_deref()
             .and_then(masters::redirect_address)
             .map(|redirect| masters::with_scheme_of(address, redirect));
-        match (response.head.status, redirect) {
+        match (response.status, redirect) {
             (307, Some(redirect)) => search.on_redirect(redirect),
             // A server that is still starting returns these status codes, and so does a proxy in
             // front of such a server.
@@ -338,7 +338,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
 
     /// Reads events until the stream ends.
     fn read_events(&self, mut stream: SubscriptionStream) {
-        let id = stream.head.header("mesos-stream-id").map(str::to_owned);
+        let id = stream.header("mesos-stream-id").map(str::to_owned);
         let session = SubscriptionSession {
             address: stream.address().to_owned(),
             id,
@@ -350,10 +350,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         self.with_driver(|_| ());
         let mut idle_timeout = Some(FIRST_EVENT_TIMEOUT);
         let end = loop {
-            if let Err(error) = stream.set_idle_timeout(idle_timeout) {
-                break Some(error);
-            }
-            match stream.next() {
+            match stream.next(idle_timeout) {
                 Ok(Some(event)) => self.with_driver(|driver| driver.on_event(&event)),
                 Ok(None) => break None,
                 Err(error) => break Some(error),
@@ -395,10 +392,7 @@ fn merge_addresses(first: &[String], second: &[String]) -> Vec<String> {
 
 /// Returns the addresses that a Stoa server advertises for failover.
 fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
-    let list = stream
-        .head
-        .header(MASTERS_HEADER)
-        .map(MasterLocation::parse);
+    let list = stream.header(MASTERS_HEADER).map(MasterLocation::parse);
     match list {
         Some(Ok(MasterLocation::Hosts(mut hosts))) => {
             // Skip wildcard addresses, which cannot be connected to.
@@ -420,7 +414,7 @@ fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
 
 fn call_outcome(response: CallResponse) -> CallOutcome {
     let contains = |text| response.text.contains(text);
-    match response.head.status {
+    match response.status {
         200..=299 => CallOutcome::Accepted,
         307 => CallOutcome::Stale("the server no longer serves this framework".to_owned()),
         403 if contains("not subscribed") || contains("not connected") => {

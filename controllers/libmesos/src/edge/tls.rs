@@ -1,15 +1,17 @@
 //! The TLS handshake with a master.
 
 use std::io;
-use std::net::TcpStream;
 use std::path::Path;
 use std::sync::{Arc, Once};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::system;
 use crate::tls::MasterTlsSettings;
@@ -62,19 +64,17 @@ fn trusted_cas(settings: &MasterTlsSettings) -> Result<RootCertStore, String> {
 }
 
 /// Completes a handshake with the server at `host:port`.
-pub(super) fn handshake(
+pub(super) async fn handshake(
     config: ClientConfig,
     address: &str,
-    mut socket: &TcpStream,
-) -> io::Result<ClientConnection> {
+    socket: TcpStream,
+) -> io::Result<TlsStream<TcpStream>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let mut tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-    while tls.is_handshaking() {
-        tls.complete_io(&mut socket)?;
-    }
-    Ok(tls)
+    TlsConnector::from(Arc::new(config))
+        .connect(name, socket)
+        .await
 }
 
 /// Accepts any certificate, as Mesos does by default.

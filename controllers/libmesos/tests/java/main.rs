@@ -16,16 +16,12 @@ use std::thread;
 
 use libtest_mimic::{Arguments, Trial};
 
-use frames::ProtoBuilder;
+use fields::ProtoBuilder;
 use master::{Master, MockReply, TIMEOUT, id, offers, subscribed};
 
-#[path = "../../src/frames.rs"]
-#[allow(
-    dead_code,
-    unused_imports,
-    reason = "the library uses more of it, and tests it"
-)]
-mod frames;
+#[path = "../../src/fields.rs"]
+#[allow(dead_code, reason = "the tests of the library use more of it")]
+mod fields;
 
 #[path = "../../src/edge/runtime/tests/master.rs"]
 #[allow(dead_code, reason = "the tests of the library use more of it")]
@@ -147,13 +143,13 @@ fn a_framework_receives_events_and_sends_calls() {
         DRIVER_STOPPED\n";
     assert_eq!(received, expected, "{log}");
     let (kind, subscribe) = master.next_call();
-    let info = frames::bytes(&subscribe, 3).and_then(|body| frames::bytes(body, 1));
+    let info = fields::bytes(&subscribe, 3).and_then(|body| fields::bytes(body, 1));
     assert!(
-        kind == 1 && !frames::text(info.unwrap(), 1).unwrap().is_empty(),
+        kind == 1 && !fields::text(info.unwrap(), 1).unwrap().is_empty(),
         "our user"
     );
     let (kind, accept) = master.next_call();
-    let offer = frames::bytes(&accept, 4).and_then(|body| frames::bytes(body, 1));
+    let offer = fields::bytes(&accept, 4).and_then(|body| fields::bytes(body, 1));
     assert_eq!((kind, offer), (3, Some(&id("o")[..])));
     assert_eq!(master.next_call().0, 2, "stop(false) ends the framework");
 }
@@ -173,7 +169,7 @@ fn an_executor_hears_and_reports() {
     let expected = "true 1.11.0\nregistered [a-S0]\nlaunchTask []\nshutdown []\nDRIVER_STOPPED\n";
     assert_eq!(received, expected, "{log}");
     let kinds: Vec<_> = (0..3)
-        .map(|_| frames::number(&agent.next_bytes(), 3))
+        .map(|_| fields::number(&agent.next_bytes(), 3))
         .collect();
     assert_eq!(
         kinds,

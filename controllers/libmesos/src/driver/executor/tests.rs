@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::driver::CallOutcome;
+use crate::fields::{self, ProtoBuilder};
 
 const NOW: f64 = 1.5;
 const UUID: &[u8] = b"0123456789abcdef";
@@ -135,23 +136,20 @@ fn unacknowledged_tasks_and_updates_are_resent() {
     driver.send_update(&status(1), UUID, NOW);
     driver.send_update(&status(2), b"another one here", NOW);
     let (call, bytes) = driver.next_call().unwrap();
-    let update = frames::bytes(&bytes, 5).unwrap();
-    let status = frames::bytes(update, 1).unwrap();
-    assert_eq!(
-        frames::repeated(status, 5).collect::<Vec<_>>(),
-        [id("a-S0")]
-    );
-    assert_eq!(frames::bytes(status, 7), Some(&id("e")[..]));
-    assert_eq!(frames::number(status, 9), Some(SOURCE_EXECUTOR));
-    assert_eq!(frames::bytes(status, 11), Some(UUID));
-    assert_eq!(frames::double(status, 6), Some(NOW));
+    let update = fields::bytes(&bytes, 5).unwrap();
+    let status = fields::bytes(update, 1).unwrap();
+    assert_eq!(fields::bytes(status, 5), Some(&id("a-S0")[..]));
+    assert_eq!(fields::bytes(status, 7), Some(&id("e")[..]));
+    assert_eq!(fields::number(status, 9), Some(SOURCE_EXECUTOR));
+    assert_eq!(fields::bytes(status, 11), Some(UUID));
+    assert_eq!(fields::double(status, 6), Some(NOW));
     driver.complete_call(call, CallOutcome::Accepted, NOW);
     let pending = |driver: &MesosDriver<ExecutorProtocol>| {
         let call = driver.protocol.encode_subscribe();
-        let body = frames::bytes(&call, 4).unwrap();
+        let body = fields::bytes(&call, 4).unwrap();
         (
-            frames::repeated(body, 1).count(),
-            frames::repeated(body, 2).count(),
+            fields::repeated(body, 1).count(),
+            fields::repeated(body, 2).count(),
         )
     };
     assert_eq!(pending(&driver), (2, 2));

@@ -1,7 +1,11 @@
 //! Requests from a scheduler to its driver.
 
-use crate::frames::ProtoBuilder;
-use crate::proto;
+use prost::Message as _;
+
+use crate::proto::{List, Operation};
+
+/// `Offer.Operation.Type` LAUNCH.
+const LAUNCH: u64 = 1;
 
 /// A request from the application to its scheduler driver. Protobuf messages are passed as encoded
 /// bytes.
@@ -62,15 +66,12 @@ impl SchedulerRequest {
         if tasks.is_empty() {
             return Self::Decline { offers, filters };
         }
-        let launch = ProtoBuilder::new()
-            .repeated(proto::LAUNCH_TASK_INFOS, tasks)
-            .build();
-        let operations = vec![
-            ProtoBuilder::new()
-                .number(proto::OPERATION_TYPE, proto::OPERATION_TYPE_LAUNCH)
-                .bytes(proto::OPERATION_LAUNCH, launch)
-                .build(),
-        ];
+        let launch = Operation {
+            kind: LAUNCH,
+            launch: Some(List { items: tasks }),
+            launch_group: None,
+        };
+        let operations = vec![launch.encode_to_vec()];
         Self::Accept {
             offers,
             operations,

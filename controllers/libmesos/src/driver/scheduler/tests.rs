@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::driver::CallOutcome;
+use crate::fields::{self, ProtoBuilder};
 
 const NOW: f64 = 1.5;
 
@@ -85,10 +86,10 @@ fn updates(driver: &mut MesosDriver<SchedulerProtocol>) -> Vec<(String, u64, u64
         let [CallbackArgument::Message("TaskStatus", status)] = &callback.arguments[..] else {
             panic!("{callback:?} is no status update");
         };
-        let task = frames::bytes(status, 1).and_then(|id| frames::text(id, 1));
-        let number = |field| frames::number(status, field).unwrap();
+        let task = fields::bytes(status, 1).and_then(|id| fields::text(id, 1));
+        let number = |field| fields::number(status, field).unwrap();
         assert_eq!(
-            frames::bytes(status, 11),
+            fields::bytes(status, 11),
             None,
             "no acknowledgement is expected"
         );
@@ -210,11 +211,11 @@ fn updates_are_acknowledged_after_the_callback_returns() {
     assert_eq!(take_calls(&mut driver), [""; 0], "not before");
     assert_eq!(take_callbacks(&mut driver), ["statusUpdate"; 2]);
     let (call, bytes) = driver.next_call().unwrap();
-    assert_eq!(frames::bytes(&bytes, 1), Some(&id("f-1")[..]));
-    assert_eq!(frames::number(&bytes, 2), Some(8));
+    assert_eq!(fields::bytes(&bytes, 1), Some(&id("f-1")[..]));
+    assert_eq!(fields::number(&bytes, 2), Some(8));
     let body = ProtoBuilder::new().bytes(1, id("a-S0")).bytes(2, id("t"));
     let body = body.bytes(3, "0123456789abcdef").build();
-    assert_eq!(frames::bytes(&bytes, 8), Some(&body[..]));
+    assert_eq!(fields::bytes(&bytes, 8), Some(&body[..]));
     driver.complete_call(call, CallOutcome::Accepted, NOW);
     assert_eq!(
         take_calls(&mut driver),
@@ -231,7 +232,7 @@ fn an_application_may_acknowledge_explicitly() {
         driver.start();
         driver.on_event(&subscribed());
         let update = update("0123456789abcdef");
-        let update = frames::bytes(&update, 5).and_then(|body| frames::bytes(body, 1));
+        let update = fields::bytes(&update, 5).and_then(|body| fields::bytes(body, 1));
         driver.request(SchedulerRequest::Acknowledge(update.unwrap().to_vec()), NOW);
         assert_eq!(take_calls(&mut driver), calls);
     }
@@ -239,10 +240,10 @@ fn an_application_may_acknowledge_explicitly() {
 
 #[test]
 fn subscribe_carries_the_framework_id_and_suppressed_roles() {
-    let roles = info().repeated(12, ["a", "b", "c"]).build();
+    let roles = info().bytes(12, "a").bytes(12, "b").bytes(12, "c").build();
     let mut driver = driver(roles);
     let first = driver.protocol.encode_subscribe();
-    assert_eq!(frames::bytes(&first, 1), None);
+    assert_eq!(fields::bytes(&first, 1), None);
     driver.on_event(&subscribed());
     for (request, suppressed) in [
         (SchedulerRequest::Suppress(vec!["a".to_owned()]), &["a"][..]),
@@ -252,15 +253,15 @@ fn subscribe_carries_the_framework_id_and_suppressed_roles() {
     ] {
         driver.request(request, NOW);
         let call = driver.protocol.encode_subscribe();
-        let body = frames::bytes(&call, 3).unwrap();
-        let found: Vec<_> = frames::repeated(body, 2).collect();
+        let body = fields::bytes(&call, 3).unwrap();
+        let found: Vec<_> = fields::repeated(body, 2).collect();
         assert_eq!(
             found,
             suppressed.iter().map(|r| r.as_bytes()).collect::<Vec<_>>()
         );
-        let info = frames::bytes(body, 1).unwrap();
-        assert_eq!(frames::bytes(&call, 1), Some(&id("f-1")[..]));
-        assert_eq!(frames::bytes(info, 3), Some(&id("f-1")[..]));
+        let info = fields::bytes(body, 1).unwrap();
+        assert_eq!(fields::bytes(&call, 1), Some(&id("f-1")[..]));
+        assert_eq!(fields::bytes(info, 3), Some(&id("f-1")[..]));
     }
     assert_eq!(
         take_calls(&mut driver),
@@ -314,7 +315,7 @@ fn tasks_that_may_have_been_launched_are_reconciled() {
         .bytes(2, id("a-S0"))
         .build();
     let body = ProtoBuilder::new().bytes(1, task).build();
-    assert_eq!(frames::bytes(&bytes, 9), Some(&body[..]));
+    assert_eq!(fields::bytes(&bytes, 9), Some(&body[..]));
 }
 
 #[test]

@@ -7,14 +7,12 @@ use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
 use super::{Drivers, native_method, natives};
 use crate::driver::scheduler::{SchedulerProtocol, SchedulerRequest};
 use crate::driver::{DriverStatus, MesosDriver};
-use crate::edge::connection::MasterConnection;
+use crate::edge::connection::{self, MasterConnection};
 use crate::edge::java::{self, DriverRole, Result};
 use crate::edge::runtime::{DriverRuntime, DriverTarget};
 use crate::edge::{system, tls};
-use crate::frames::{self, ProtoBuilder};
-use crate::http;
 use crate::masters::MasterLocation;
-use crate::proto;
+use crate::proto::{self, Credential, FrameworkInfo};
 
 const PROTOS: &str = "org/apache/mesos/Protos";
 
@@ -28,7 +26,7 @@ extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject
         let suppressed = java::read_strings(env, &suppressed)?;
         let acknowledges = boolean_field(env, &this, jni_str!("implicitAcknowledgements"), true);
         let scheduler = SchedulerProtocol::new(
-            complete_framework_info(env, info)?,
+            complete_framework_info(env, &info)?,
             suppressed,
             acknowledges,
         );
@@ -147,7 +145,7 @@ natives! {
     "Java_org_apache_mesos_MesosSchedulerDriver_updateFramework"
     => update_framework(env, this, info: JObject<'local>, roles: JObject<'local>) {
         let info = java::serialize_message(env, &info)?;
-        let info = complete_framework_info(env, info)?;
+        let info = complete_framework_info(env, &info)?;
         let suppressed = java::read_strings(env, &roles)?;
         submit(env, &this, SchedulerRequest::Update { info, suppressed, constraints: None })
     }
@@ -155,7 +153,7 @@ natives! {
     "Java_org_apache_mesos_MesosSchedulerDriver_updateFrameworkWithConstraints"
     => update_constraints(env, this, info: JObject<'local>, roles: JObject<'local>, constraints: JObject<'local>) {
         let info = java::serialize_message(env, &info)?;
-        let info = complete_framework_info(env, info)?;
+        let info = complete_framework_info(env, &info)?;
         let suppressed = java::read_strings(env, &roles)?;
         let constraints = Some(java::serialize_message(env, &constraints)?);
         submit(env, &this, SchedulerRequest::Update { info, suppressed, constraints })
@@ -215,12 +213,10 @@ fn boolean_field(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: 
 
 /// Fills in the user and hostname of a `FrameworkInfo` where they are empty, using the values of
 /// this process.
-pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
-    let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
-    let wants_user = is_empty(proto::FRAMEWORK_INFO_USER);
-    let wants_hostname = is_empty(proto::FRAMEWORK_INFO_HOSTNAME);
-    let mut info = ProtoBuilder::from_bytes(info);
-    if wants_user {
+pub(super) fn complete_framework_info(env: &mut Env<'_>, info: &[u8]) -> Result<Vec<u8>> {
+    let given: FrameworkInfo = proto::decode(info);
+    let mut missing = FrameworkInfo::default();
+    if given.user().is_empty() {
         let name = env.new_string("user.name")?;
         let user = env.call_static_method(
             jni_str!("java/lang/System"),
@@ -228,21 +224,16 @@ pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Resul
             jni_sig!("(Ljava/lang/String;)Ljava/lang/String;"),
             &[JValue::Object(&name)],
         )?;
-        info = info.bytes(
-            proto::FRAMEWORK_INFO_USER,
-            java::read_string(env, user.l()?)?,
-        );
+        missing.user = Some(java::read_string(env, user.l()?)?);
     }
-    if wants_hostname {
-        info = info.repeated(proto::FRAMEWORK_INFO_HOSTNAME, system::hostname());
+    if given.hostname().is_empty() {
+        missing.hostname = system::hostname();
     }
-    Ok(info.build())
+    Ok(proto::merged(info, &missing))
 }
 
 /// Builds the HTTP Basic `Authorization` value for a `Credential`.
 fn basic_authorization(credential: &[u8]) -> Option<String> {
-    let mut pair = frames::bytes(credential, proto::CREDENTIAL_PRINCIPAL)?.to_vec();
-    pair.push(b':');
-    pair.extend_from_slice(frames::bytes(credential, proto::CREDENTIAL_SECRET).unwrap_or_default());
-    Some(http::basic(pair))
+    let Credential { principal, secret } = proto::decode(credential);
+    Some(connection::basic([principal?, secret].join(&b':')))
 }

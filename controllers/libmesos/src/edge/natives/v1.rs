@@ -29,7 +29,7 @@ exports! { "v1_scheduler_V1Mesos";
 exports! { "v1_scheduler_V0Mesos";
     "initialize" => |env, this| -> () {
         let info = message_field(env, &this, "framework", PROTOS, "FrameworkInfo")?;
-        let info = complete_framework_info(env, info)?;
+        let info = complete_framework_info(env, &info)?;
         start(env, &this, Some(info))
     }
     "finalize" => |env, this| -> () { DRIVERS.close(env, &this) }

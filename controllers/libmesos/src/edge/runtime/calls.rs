@@ -75,11 +75,9 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
     ) -> CallOutcome {
         let kept = open
             .take()
-            .filter(|(owner, connection)| owner.is_same(Some(session)) && connection.is_idle());
-        let connection = kept.map_or_else(
-            || (self.target.connect)(&session.address),
-            |(_, connection)| Ok(connection),
-        );
+            .filter(|(owner, _)| owner.is_same(Some(session)))
+            .and_then(|(_, connection)| connection.if_idle());
+        let connection = kept.map_or_else(|| (self.target.connect)(&session.address), Ok);
         let Ok(mut connection) = connection else {
             return CallOutcome::Unreachable;
         };
@@ -87,9 +85,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         let Ok(response) = connection.call(P::PATH, &headers, call) else {
             return CallOutcome::Unknown;
         };
-        if !response.head.closes_connection() {
-            *open = Some((session.clone(), connection));
-        }
+        *open = Some((session.clone(), connection));
         call_outcome(response)
     }
 }

@@ -7,8 +7,7 @@ use std::sync::mpsc::{self, Receiver};
 use super::*;
 use crate::driver::executor::{ExecutorEnvironment, ExecutorProtocol};
 use crate::driver::scheduler::{SchedulerProtocol, SchedulerRequest};
-use crate::frames::{self, ProtoBuilder};
-use crate::http::CallResponseHead;
+use crate::fields::{self, ProtoBuilder};
 
 use master::{Master, MockReply, TIMEOUT, id, offers, subscribed};
 
@@ -84,7 +83,7 @@ fn when_the_master_dies_the_next_one_takes_over() {
         ("disconnected", "reregistered")
     );
     let (kind, call) = second.next_call();
-    assert_eq!((kind, frames::bytes(&call, 1)), (1, Some(&id("f-1")[..])));
+    assert_eq!((kind, fields::bytes(&call, 1)), (1, Some(&id("f-1")[..])));
     assert_eq!(second.next_call().0, 6, "the call that found nobody");
     runtime.stop(|_| None);
 }
@@ -135,14 +134,12 @@ fn the_response_determines_the_call_outcome() {
             CallOutcome::Stale("Framework is not subscribed".to_owned()),
         ),
     ] {
-        let head = format!("HTTP/1.1 {status} X\r\n\r\n");
-        let (head, _) = CallResponseHead::parse(head.as_bytes()).unwrap().unwrap();
-        let text = text.to_owned();
-        assert_eq!(
-            call_outcome(CallResponse { head, text }),
-            expected,
-            "{status}"
-        );
+        let response = CallResponse {
+            status,
+            location: None,
+            text: text.to_owned(),
+        };
+        assert_eq!(call_outcome(response), expected, "{status}");
     }
 }
 

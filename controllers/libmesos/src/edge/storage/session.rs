@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::StorageFailure;
-use crate::edge::connection::{CallResponse, MasterConnection};
+use crate::edge::connection::{CallResponse, MasterConnection, basic};
 use crate::edge::{detect, system, tls};
-use crate::http;
 use crate::masters::{MasterLocation, MasterSearch, MasterSearchStep};
 use crate::storage::{StorageCall, StorageEnvelope, WriterTerm};
 
@@ -63,8 +62,8 @@ impl StorageTarget {
             None => variable(SECRET_VARIABLE),
         };
         match (variable(PRINCIPAL_VARIABLE), secret) {
-            (Some(name), Some(secret)) => Ok(Some(http::basic(format!("{name}:{secret}")))),
-            (None, None) => Ok((!self.digest.is_empty()).then(|| http::basic(&self.digest))),
+            (Some(name), Some(secret)) => Ok(Some(basic(format!("{name}:{secret}")))),
+            (None, None) => Ok((!self.digest.is_empty()).then(|| basic(&self.digest))),
             (Some(_), None) | (None, Some(_)) => Err(format!(
                 "set {PRINCIPAL_VARIABLE} together with {SECRET_VARIABLE} or {SECRET_FILE_VARIABLE}"
             )),
@@ -115,7 +114,7 @@ impl StorageSession {
         let mut problem = "earlier operations took too long".to_owned();
         self.was_repeated = false;
         while Instant::now() < self.deadline {
-            let mut connection = match self.connection.take().filter(MasterConnection::is_idle) {
+            let mut connection = match self.connection.take().and_then(MasterConnection::if_idle) {
                 Some(connection) => connection,
                 None => self.connect(&mut search, &mut problem)?,
             };
@@ -125,12 +124,12 @@ impl StorageSession {
             headers.extend(authorization.as_deref().map(|v| ("Authorization", v)));
             let address = connection.address().to_owned();
             problem = match connection.call(call.path(), &headers, &body) {
-                Ok(response) if !matches!(response.head.status, 429 | 500..) => {
+                Ok(response) if !matches!(response.status, 429 | 500..) => {
                     self.has_connected = true;
-                    self.connection = (!response.head.closes_connection()).then_some(connection);
+                    self.connection = Some(connection);
                     return decode(&address, &response).map_err(StorageFailure::Failed);
                 }
-                Ok(response) => format!("{address}: {} {}", response.head.status, response.text),
+                Ok(response) => format!("{address}: {} {}", response.status, response.text),
                 Err(error) => format!("{address}: {error}"),
             };
             system::log(&problem);
@@ -186,7 +185,7 @@ impl StorageSession {
 
 fn decode<T: DeserializeOwned>(address: &str, response: &CallResponse) -> Result<T, String> {
     let text = &response.text;
-    match response.head.status {
+    match response.status {
         200 => serde_json::from_str(text)
             .map_err(|error| format!("{address} sent an invalid response: {error}")),
         400 => Err(text.clone()),

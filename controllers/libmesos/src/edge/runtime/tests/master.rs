@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use crate::frames::{self, ProtoBuilder};
+use crate::fields::{self, ProtoBuilder};
 
 /// Timeout for every wait, long enough for a loaded host.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -84,7 +84,7 @@ impl Master {
     /// The next call: its type and its bytes.
     pub(crate) fn next_call(&self) -> (u64, Vec<u8>) {
         let call = self.next_bytes();
-        (frames::number(&call, 2).unwrap(), call)
+        (fields::number(&call, 2).unwrap(), call)
     }
 
     /// The bytes of the next call.
@@ -102,7 +102,7 @@ impl Drop for Master {
 /// Serves the requests of one connection.
 fn serve(mut socket: TcpStream, calls: &Sender<Vec<u8>>, reply: impl Fn(u64) -> MockReply) {
     while let Some(call) = request(&mut socket) {
-        let kind = frames::number(&call, 2).or(frames::number(&call, 3));
+        let kind = fields::number(&call, 2).or(fields::number(&call, 3));
         let reply = reply(kind.unwrap());
         _ = calls.send(call);
         let response = match reply {
@@ -135,7 +135,7 @@ fn request(socket: &mut TcpStream) -> Option<Vec<u8>> {
         head.push(byte[0]);
     }
     let head = String::from_utf8(head).unwrap();
-    let length = head.split("Content-Length: ").nth(1)?;
+    let length = head.split("content-length: ").nth(1)?;
     let mut body = vec![0; length.split("\r\n").next()?.parse().unwrap()];
     socket.read_exact(&mut body).ok()?;
     Some(body)
