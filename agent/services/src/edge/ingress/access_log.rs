@@ -15,7 +15,7 @@ use stoa_log_throttle::LogThrottle;
 use stoa_runtime::edge::kernel::clock;
 use tracing::warn;
 
-use super::forward::RequestProgress;
+use super::progress::RequestProgress;
 use crate::edge::ambient::now;
 
 /// Maximum number of lines that wait for the disk. Further ones are dropped, and no request waits.

@@ -4,7 +4,7 @@ use http::header::ORIGIN;
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 
-use super::connection::IngressConnection;
+use super::client::IngressConnection;
 use super::send::unavailable;
 use super::{IngressContext, auth, client_certificates};
 use crate::edge::ambient::{lock, now};

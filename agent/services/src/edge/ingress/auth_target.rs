@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::backend::{BackendConnection, ResponseBody};
 use super::restrictions::{connect_outside, service_of, service_port};
 use super::send::{BackendTarget, send};
-use super::{IngressContext, forward};
+use super::{IngressContext, routing};
 use crate::edge::ambient::lock;
 use crate::ingress::client_certificates::HEADER_PREFIX;
 use crate::ingress::headers::remove_if;
@@ -70,7 +70,7 @@ pub(super) async fn send_request(
             if served.origin.namespace != *own {
                 remove_if(&mut head.headers, |name| name.starts_with(HEADER_PREFIX));
             }
-            forward::target(context, &served, None).map_err(|refusal| refusal.1)?
+            routing::target(context, &served, None).map_err(|refusal| refusal.1)?
         }
     };
     if target.route.id.service.namespace != *own {
@@ -93,7 +93,7 @@ fn served_rule(
 ) -> Result<Arc<IngressPathRule>, &'static str> {
     head.uri = normal_target(&head.uri).ok_or("its path is not valid")?;
     let (served, settings) =
-        forward::find_rule(context, host, &head.uri, &head.uri).map_err(|refusal| refusal.1)?;
+        routing::find_rule(context, host, &head.uri, &head.uri).map_err(|refusal| refusal.1)?;
     // The client's certificate has been verified only for the host that it has requested.
     let is_other_host = host != request.host;
     if served.origin.is_closed()

@@ -19,7 +19,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use stoa_manifests::ingress::ClientCertificateAuth;
 use x509_parser::parse_x509_certificate;
 
-use super::connection::IngressConnection;
+use super::client::IngressConnection;
 use super::send::unavailable;
 use super::{IngressContext, certificates};
 use crate::edge::ambient::{lock, now};

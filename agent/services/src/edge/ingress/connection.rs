@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::service::service_fn;
@@ -16,20 +16,18 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::server::StartHandshake;
-use tokio_util::sync::CancellationToken;
 
+use super::client::{IngressClientStream, IngressConnection};
 use super::client_certificates::{PresentedChain, requesting_config};
-use super::interim::{InterimQueue, InterimStream};
-use super::send::OVER_SHARE;
-use super::{BACKEND_IDLE_TIMEOUT, IngressContext, forward, passthrough};
+use super::interim::InterimStream;
+use super::{IngressContext, forward, passthrough};
 use crate::edge::ambient::lock;
-use crate::edge::idle_stream::{IdleLimitedStream, PeerWatch};
+use crate::edge::idle_stream::IdleLimitedStream;
 use crate::edge::limiter::SharePermit;
 use crate::edge::net::{self, AcceptedStream};
 use crate::fair_share::ShareHolder;
 use crate::ingress::hosts::SecretUse;
-use crate::ingress::request::{ClientOrigin, IngressRefusal};
-use crate::ingress::rules::IngressPathRule;
+use crate::ingress::request::ClientOrigin;
 
 /// How long a rejected client may take to read its response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,52 +45,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// connections for 60 seconds, and must be the ones to close them.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// How much longer than its backend a client may be silent, so that it still gets the 504.
-const CLIENT_IDLE_MARGIN: Duration = Duration::from_secs(10);
-
 /// How long a connection stays open for one more request when the Ingress stops. A busy client then
 /// learns from that response to reconnect, and does not send into a connection that is closing.
 const LAST_REQUEST_WAIT: Duration = Duration::from_secs(1);
-
-pub(super) type IngressClientStream = IdleLimitedStream<Arc<IngressConnection>>;
-
-/// The connection of a client.
-#[derive(Debug)]
-pub(super) struct IngressConnection {
-    pub(super) origin: ClientOrigin,
-    /// That of the client's address, until a request shows which namespace the connection is for.
-    permit: Mutex<SharePermit>,
-    pub(super) closing: CancellationToken,
-    pub(super) interim: InterimQueue,
-    /// Set if the handshake has requested a certificate.
-    pub(super) presented: OnceLock<PresentedChain>,
-    watch: Arc<PeerWatch>,
-}
-
-impl IngressConnection {
-    pub(super) fn has_namespace(&self) -> bool {
-        matches!(lock(&self.permit).holder, ShareHolder::Namespace(_))
-    }
-
-    /// Counts the connection against the namespace of its first rule.
-    pub(super) fn ensure_namespace(
-        &self,
-        context: &IngressContext,
-        rule: &IngressPathRule,
-    ) -> Result<(), IngressRefusal> {
-        if !self.has_namespace() {
-            *lock(&self.permit) = context
-                .permit(&context.connections, rule)
-                .ok_or(OVER_SHARE)?;
-        }
-        Ok(())
-    }
-
-    /// Keeps the connection open while a backend may be silent for this long.
-    pub(super) fn allow_silence(&self, of_backend: Duration) {
-        self.watch.allow(of_backend + CLIENT_IDLE_MARGIN);
-    }
-}
 
 impl IngressContext {
     pub(super) async fn listen(
@@ -131,14 +86,9 @@ impl IngressContext {
             (ip, port) = (client, target.port());
         }
         timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut [0])).await??;
-        let client = Arc::new(IngressConnection {
-            origin: ClientOrigin::new(ip, port, tls.is_some()),
-            permit: Mutex::new(permit),
-            closing: self.handle.listeners().closing.child_token(),
-            interim: InterimQueue::default(),
-            presented: OnceLock::new(),
-            watch: PeerWatch::new(BACKEND_IDLE_TIMEOUT + CLIENT_IDLE_MARGIN, None),
-        });
+        let origin = ClientOrigin::new(ip, port, tls.is_some());
+        let closing = self.handle.listeners().closing.child_token();
+        let client = Arc::new(IngressConnection::new(origin, permit, closing));
         // An upgraded stream outlives `serve`, and keeps the permit.
         let stream = IdleLimitedStream::new(stream, Arc::clone(&client.watch), Arc::clone(&client));
         match tls {

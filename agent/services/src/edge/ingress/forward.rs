@@ -1,11 +1,9 @@
 //! Serves one request: finds its rule, applies the annotations, and passes it to a backend.
 
-use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN, SET_COOKIE, UPGRADE};
-use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
@@ -15,53 +13,15 @@ use tokio::io::copy_bidirectional;
 
 use super::admission::admit;
 use super::backend::{BackendExchange, ResponseBody};
-use super::connection::IngressConnection;
-use super::send::{BROKEN, BackendTarget, TOO_LARGE, send, unavailable};
+use super::client::IngressConnection;
+use super::progress::RequestProgress;
+use super::routing::{chosen_canary, find_rule, target};
+use super::send::{BROKEN, BackendTarget, TOO_LARGE, send};
 use super::{IngressContext, external_name};
-use crate::edge::ambient::{lock, now};
+use crate::edge::ambient::now;
 use crate::ingress::headers;
-use crate::ingress::host_settings::VirtualHostSettings;
 use crate::ingress::policy::{self, IngressReply};
-use crate::ingress::request::{ClientRequest, IngressRefusal, rewrite, strip_hop_by_hop};
-use crate::ingress::rules::{IngressPathRule, IngressTarget};
-use crate::route::EndpointScope;
-
-const STARTING: IngressRefusal = unavailable("the agent has not read the Ingresses yet");
-
-const NO_RULE: IngressRefusal = IngressRefusal(
-    StatusCode::NOT_FOUND,
-    "no Ingress has a rule for this host and path",
-);
-
-const AMBIGUOUS_PATH: IngressRefusal = IngressRefusal(
-    StatusCode::BAD_REQUEST,
-    "the path has an invalid escape, or an ambiguous `..`",
-);
-
-/// What has been learnt about a request, for its response, the log and the metrics.
-#[derive(Default)]
-pub(super) struct RequestProgress {
-    pub(super) request: Option<ClientRequest>,
-    pub(super) rule: Option<Arc<IngressPathRule>>,
-    pub(super) endpoint: Option<SocketAddrV4>,
-    host: Option<Arc<VirtualHostSettings>>,
-}
-
-impl RequestProgress {
-    /// Applies the snippets of the host, and then that of the rule.
-    fn edit_response(&self, kinds: &[EditedMessage], response: &mut HeaderMap) {
-        if let Some(host) = &self.host
-            && let Some(rule) = &self.rule
-            && let Some(request) = &self.request
-        {
-            let edits = host
-                .headers
-                .iter()
-                .chain(&rule.origin.settings.path_headers);
-            headers::edit(response, kinds, edits, rule, request);
-        }
-    }
-}
+use crate::ingress::request::{IngressRefusal, rewrite, strip_hop_by_hop};
 
 pub(super) async fn respond(
     context: &IngressContext,
@@ -249,86 +209,6 @@ fn pass_on(
     // A backend that speaks HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
     Ok(response.map(|body| ResponseBody::of_backend(body, exchange)))
-}
-
-/// Returns the rule and its host's settings, as of the same moment.
-pub(super) fn find_rule(
-    context: &IngressContext,
-    host: &str,
-    sent: &Uri,
-    normal: &Uri,
-) -> Result<(Arc<IngressPathRule>, Arc<VirtualHostSettings>), IngressRefusal> {
-    let ingresses = lock(&context.table);
-    if !ingresses.is_usable() {
-        return Err(STARTING);
-    }
-    if ingresses.is_ambiguous(host, sent.path(), normal.path()) {
-        return Err(AMBIGUOUS_PATH);
-    }
-    let rule = ingresses.rule(host, normal.path()).ok_or(NO_RULE)?;
-    let (_, settings) = ingresses.settings_of(host).ok_or(NO_RULE)?;
-    Ok((Arc::clone(rule), Arc::clone(settings)))
-}
-
-/// Returns the rule of the canary, if it gets the request. A client stays where its cookie leads.
-fn chosen_canary<'a>(
-    context: &IngressContext,
-    main: &'a IngressPathRule,
-    head: &Parts,
-    pinned: Option<u64>,
-) -> Option<&'a IngressPathRule> {
-    let rule = main.canary.as_deref()?;
-    let canary = rule.origin.settings.canary.as_ref()?;
-    let endpoints = |rule: &IngressPathRule| {
-        let (route, _) = rule
-            .backend
-            .resolve(&rule.origin.namespace, &context.handle.table())
-            .ok()?;
-        Some(Vec::from_iter(
-            route
-                .selected(EndpointScope::Cluster)
-                .iter()
-                .map(|it| it.cookie()),
-        ))
-    };
-    let own = endpoints(rule).filter(|all| !all.is_empty())?;
-    let by_cookie = pinned.and_then(|cookie| {
-        (own.contains(&cookie) || endpoints(main)?.contains(&cookie)).then(|| own.contains(&cookie))
-    });
-    let by_chance = || rand::random_range(..canary.total) < canary.weight;
-    policy::wants_canary(canary, &head.headers)
-        .or(by_cookie)
-        .unwrap_or_else(by_chance)
-        .then_some(rule)
-}
-
-/// Returns the Service port of the rule, or of its canary.
-pub(super) fn target<'a>(
-    context: &IngressContext,
-    main: &'a IngressPathRule,
-    canary: Option<&IngressPathRule>,
-) -> Result<BackendTarget<'a>, IngressRefusal> {
-    if main.backend == IngressTarget::None {
-        return Err(NO_RULE);
-    }
-    let services = context.handle.table();
-    let settings = &main.origin.settings;
-    if !services.is_usable() {
-        return Err(STARTING);
-    }
-    let resolved = canary
-        .unwrap_or(main)
-        .backend
-        .resolve(&main.origin.namespace, &services);
-    let (route, of_port) = resolved.map_err(|problem| unavailable(problem.text()))?;
-    Ok(BackendTarget {
-        route,
-        protocol: settings.protocol.unwrap_or(of_port),
-        settings,
-        pinned: None,
-        takes_trailers: false,
-        interim: None,
-    })
 }
 
 async fn tunnel(client: OnUpgrade, backend: OnUpgrade) {

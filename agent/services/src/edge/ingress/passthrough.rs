@@ -6,9 +6,9 @@ use http::StatusCode;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
 
-use super::connection::{IngressClientStream, IngressConnection};
+use super::client::{IngressClientStream, IngressConnection};
 use super::send::{ATTEMPTS_MAX, NO_ENDPOINT, OVER_SHARE, UNREACHABLE};
-use super::{IngressContext, forward};
+use super::{IngressContext, routing};
 use crate::balancer::EndpointDemand;
 use crate::edge::ambient::{lock, now};
 use crate::edge::handle::EndpointLease;
@@ -60,7 +60,7 @@ async fn connect(
     let permit = context
         .permit(&context.backend_connections, rule)
         .ok_or(OVER_SHARE)?;
-    let route = forward::target(context, rule, None)?.route;
+    let route = routing::target(context, rule, None)?.route;
     let pool = context.pools.pool(&route.id);
     let limit = rule
         .origin
