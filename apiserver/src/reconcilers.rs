@@ -55,6 +55,7 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs;
 use stoa_registry::write::WriteContext;
 use stoa_store::{HistoryRecord, StoreView};
+use tracing::{Instrument, debug_span};
 
 use crate::authn::issuer::Issuer;
 use crate::call::{Annotations, RequestVerb, ResourceCall};
@@ -69,9 +70,6 @@ use queue::ReconcilerQueue;
 /// Delay between two reads of the change history. Most changes affect no reconciler, so they are
 /// read in batches.
 const INTERVAL: Duration = Duration::from_millis(20);
-
-/// Backoff before a failed key is reconciled again.
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Drives one kind of stored object towards its desired state.
 pub(crate) trait StoreReconciler: Send + Sync {
@@ -175,9 +173,9 @@ impl StoreReconcilers {
         loop {
             let view = store.view();
             for (one, queue) in &self.reconcilers {
-                one.all_keys(&view)
-                    .into_iter()
-                    .for_each(|item| queue.add(item.into()));
+                for key in one.all_keys(&view) {
+                    queue.add(key);
+                }
             }
             let revision = view.revision();
             // A view keeps every object that is replaced later in memory.
@@ -210,40 +208,25 @@ impl StoreReconcilers {
     }
 
     async fn run_worker(&self, one: &dyn StoreReconciler, queue: &ReconcilerQueue) {
-        let failed = ReconcilerQueue::default();
         futures::join!(
-            self.reconcile(one, queue, &failed),
-            retry(&failed, queue),
+            self.reconcile(one, queue),
             one.watch_other_inputs(&self.engine, queue)
         );
     }
 
-    async fn reconcile(
-        &self,
-        one: &dyn StoreReconciler,
-        queue: &ReconcilerQueue,
-        failed: &ReconcilerQueue,
-    ) {
+    async fn reconcile(&self, one: &dyn StoreReconciler, queue: &ReconcilerQueue) {
         let mut failure_log = ReconcileFailureLog::default();
         loop {
             for item in queue.take().await {
-                let outcome = one.reconcile(&self.engine, &item).await;
+                let span = debug_span!("reconcile", controller = one.name(), object = %item);
+                let outcome = one.reconcile(&self.engine, &item).instrument(span).await;
                 failure_log.record(one.name(), &item, outcome.as_ref().err());
                 if outcome.is_err() {
-                    failed.add(item.into());
+                    queue.retry(item);
                 }
             }
             tokio::time::sleep(one.interval()).await;
         }
-    }
-}
-
-/// Requeues failed keys after a backoff, without delaying the others.
-async fn retry(failed: &ReconcilerQueue, queue: &ReconcilerQueue) {
-    loop {
-        let items = failed.take().await;
-        tokio::time::sleep(RETRY_BACKOFF).await;
-        items.into_iter().for_each(|item| queue.add(item.into()));
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::fairness::Shares;
-use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectKeyExt, ObjectName};
 use crate::object_cache::{ExceededQuota, ObjectCache, QuotaUsage};
 
 /// A limit that is reached.

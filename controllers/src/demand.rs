@@ -8,6 +8,7 @@
 //! `infer.rs` decides what a framework wants, from its spec and its `history.rs`. `reservation.rs`
 //! does so for a reservation.
 
+mod context;
 mod coverage;
 mod for_preemption;
 mod guess;
@@ -17,6 +18,7 @@ mod pending;
 mod placeholders;
 mod reservable;
 mod reservation;
+mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -27,8 +29,8 @@ use stoa_manifests::explain::Explanation;
 use stoa_manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
 use stoa_manifests::resources::Resources;
 
+pub(crate) use context::DemandContext;
 pub(crate) use history::OfferHistory;
-pub(crate) use placeholders::DemandContext;
 pub(crate) use reservable::{GuaranteeHeadroom, ReservedPeaks, reserved_during, reserved_on};
 pub(crate) use reservation::{lacks_agents, next_agent, reservation_hold, reservation_owner};
 
@@ -169,7 +171,7 @@ impl Demands {
     fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
         let owner = &delta.latest().framework;
         // The initial list of tasks may come before that of the frameworks.
-        if !cache.frameworks.synced() {
+        if !cache.frameworks.is_synced() {
             self.entries.entry(owner.clone()).or_default();
         }
         if let Some(history) = self.history(owner) {

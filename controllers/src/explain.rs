@@ -9,6 +9,7 @@
 
 mod agent_scan;
 mod class_explanations;
+mod context;
 mod expected_starts;
 mod explainer;
 mod external;

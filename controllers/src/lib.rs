@@ -33,8 +33,6 @@ pub mod model;
 
 pub mod time;
 
-mod timer_queue;
-
 mod select;
 
 pub mod ledger;

@@ -5,8 +5,9 @@ mod amount;
 mod dependant;
 mod framework;
 mod from;
-mod interned_map;
 mod key;
+mod keyed;
+mod meta;
 mod namespace_contents;
 mod object;
 mod object_ref;
@@ -20,11 +21,11 @@ mod shape;
 mod task;
 mod task_times;
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use kube::Resource;
 use serde::de::DeserializeOwned;
+use stoa_client::kind_cache::CacheObject;
 
 use crate::time::UnixMillis;
 
@@ -33,13 +34,12 @@ pub(crate) use dependant::{CachedJob, Dependant, NextRunCause};
 pub use framework::CachedFramework;
 pub(crate) use framework::{DeclaredTasks, OfferRequirements, SCHEDULER_RELEASED};
 pub(crate) use from::{TaskListParser, reserved_parts};
-pub(crate) use interned_map::InternedMap;
-pub(crate) use key::CacheKey;
-pub use key::{ObjectKey, ObjectName};
+pub(crate) use key::ObjectKeyExt;
+pub(crate) use meta::CachedMeta;
 pub use namespace_contents::NamespaceContents;
 pub(crate) use namespace_contents::RemainingObjects;
 pub use object::{CachedAgent, CachedPool, GroupHost};
-pub(crate) use object::{CachedGroup, CachedMeta, CachedOffer, CachedVolume};
+pub(crate) use object::{CachedGroup, CachedOffer, CachedVolume};
 pub(crate) use object_ref::ObjectRef;
 pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
 pub(crate) use offer_size::{is_offerable, offerable_size};
@@ -52,6 +52,9 @@ pub(crate) use reservation::{CachedReservation, ReservationHold, ReservedParts};
 pub(crate) use shape::{
     ClaimLocation, ClaimRule, CsiClaim, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
 };
+pub(crate) use stoa_client::InternedMap;
+pub(crate) use stoa_client::key::CacheKey;
+pub use stoa_client::key::{ObjectKey, ObjectName};
 pub use task::{CachedChoice, CachedPodSettings, CachedTask, WaitingLaunch};
 pub(crate) use task::{CachedRequeue, CachedRunTerms, MesosAckState, RequeueCause, StartOutcome};
 pub(crate) use task_times::{BOOKING_LEAD, EVICTED_RUN_MIN, OFFER_LEAD, offer_limit, offer_stay};
@@ -67,21 +70,12 @@ pub(crate) const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 pub(crate) const ORPHAN_FINALIZER: &str = "orphan";
 
 /// An object with a key and metadata.
-pub trait HasMeta: Debug {
-    /// `ObjectKey` for namespaced kinds, `ObjectName` for cluster-scoped ones.
-    type Key: CacheKey;
-
+pub trait HasMeta: CacheObject + Debug {
     /// Returns the object's key.
     fn key(&self) -> &Self::Key;
 
     /// Returns the object's metadata.
     fn meta(&self) -> &CachedMeta;
-}
-
-/// An object whose cached form keeps its labels.
-pub trait HasLabels: HasMeta {
-    /// Returns the object's labels, if it has any.
-    fn labels(&self) -> Option<&BTreeMap<String, String>>;
 }
 
 /// The cached form of a kind that the controllers watch.

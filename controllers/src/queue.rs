@@ -34,6 +34,7 @@ use framework_queue::{FrameworkClass, FrameworkQueue};
 pub(crate) use front::QueueFront;
 pub use queries::QueuePosition;
 use rank::{QueueOrder, TaskRank};
+use stoa_client::shrink_if_sparse;
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::GroupPlacement;
 use stoa_manifests::resources::Resources;
@@ -41,8 +42,7 @@ pub use unit::SchedulingUnit;
 
 use crate::model::{CachedChoice, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::time::UnixMillis;
-use crate::timer_queue::TimerQueue;
+use crate::time::{TimerQueue, UnixMillis};
 
 const MINUTE: Span = Span::from_mins(1);
 
@@ -157,6 +157,7 @@ impl SchedulingQueue {
         let claimed = self.is_claimed(&task.key);
         self.detach(&task.key);
         self.entries.remove(&task.key);
+        shrink_if_sparse(&mut self.entries);
         if claimed {
             self.unblock_colocated(task);
         }

@@ -4,8 +4,6 @@
 //! current state, returns the writes to make, and receives the results of those writes. Changes,
 //! timers and restarts are all handled this way.
 
-mod work_queue;
-
 mod pending_evictions;
 
 mod budgets;
@@ -62,14 +60,13 @@ mod volumes;
 
 mod waiting_launches;
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 
 use serde::Serialize;
 use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::duration::Span;
-
-pub(crate) use work_queue::WorkQueue;
+use tracing::span::EnteredSpan;
 
 use crate::allocator::{DeclineFilters, ExternalFrameworks, PendingBindings};
 use crate::demand::Demands;
@@ -84,6 +81,8 @@ use crate::spending::BidSpending;
 use crate::time::UnixMillis;
 use crate::tracked_offers::OfferIndex;
 use crate::txn;
+
+pub(crate) type WorkQueue<K> = stoa_client::WorkQueue<K, UnixMillis>;
 
 /// Returns all reconcilers, in the order in which they run.
 #[must_use]
@@ -115,6 +114,13 @@ pub(crate) fn all(agent_timeout: Span) -> Vec<Box<dyn Reconciler>> {
         Box::new(counts::CountsReconciler::default()),
         Box::new(events::TaskEventReconciler::default()),
     ]
+}
+
+/// Enters the span of one object's reconciliation.
+fn enter_span(controller: &'static str, object: &dyn Display) -> EnteredSpan {
+    let span = tracing::debug_span!("reconcile", controller, %object).entered();
+    tracing::trace!("reconciling");
+    span
 }
 
 /// A control loop with one responsibility.

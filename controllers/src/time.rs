@@ -5,11 +5,15 @@
 //! another host has chosen.
 
 use std::ops::{Add, AddAssign, Sub};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::recovery::{HoldScope, RecoveryStatus};
+
+pub(crate) type TimerQueue<K> = stoa_client::timer_queue::TimerQueue<K, UnixMillis>;
+pub(crate) type KeyedTimers<K> = stoa_client::timer_queue::KeyedTimers<K, UnixMillis>;
 
 /// An instant, in whole milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -106,6 +110,16 @@ impl Add<Span> for UnixMillis {
     #[inline]
     fn add(self, span: Span) -> Self {
         Self(self.0 + span.ms())
+    }
+}
+
+impl Add<Duration> for UnixMillis {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        self.saturating_add(Span::from_ms(
+            duration.as_millis().try_into().unwrap_or(u64::MAX),
+        ))
     }
 }
 

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use sha2::{Digest, Sha256};
+use stoa_client::InternedMap;
 use stoa_client::recorder::object_reference;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::kinds::peer_set::{PeerQuery, PeerSet};
@@ -25,7 +26,7 @@ use stoa_manifests::subnet::{Ipv4Range, Subnet};
 pub(crate) use self::host::PolicyHost;
 
 /// Objects by namespace and name.
-pub(crate) type ObjectsByName<T> = BTreeMap<(String, String), T>;
+pub(crate) type ObjectsByName<T> = InternedMap<(String, String), T>;
 
 /// What policies need to know about a task on the bridge.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -57,6 +58,11 @@ impl PolicyTarget {
             labels: task.metadata.labels.clone().unwrap_or_default(),
             ports: ports.cloned().unwrap_or_default(),
         })
+    }
+
+    /// Whether every selector that matches one of the two also matches the other.
+    pub(crate) fn is_selected_like(&self, other: &Self) -> bool {
+        self.namespace == other.namespace && self.labels == other.labels
     }
 
     fn ports_named<'a>(
@@ -211,7 +217,7 @@ impl PolicyTable {
             if shared.is_tenant(namespace) {
                 table.tenant_runs.extend(runs.iter().map(|run| run.0));
             }
-            let own = policies.range((namespace.to_owned(), String::new())..);
+            let own = policies.iter_from((namespace.to_owned(), String::new()));
             for (key, policy) in own.take_while(|(key, _)| key.0 == namespace) {
                 if let Some(spec) = &policy.spec {
                     let inputs = PolicyInputs {

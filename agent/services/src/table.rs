@@ -90,8 +90,8 @@ impl RoutingTable {
     /// Returns `None` until the first lists are complete.
     pub(crate) fn snapshot(&self) -> Option<RoutingSnapshot> {
         self.is_synced().then(|| RoutingSnapshot {
-            services: self.services.records().clone().into_iter().collect(),
-            slices: self.slices.records().clone().into_iter().collect(),
+            services: self.services.records().to_vec(),
+            slices: self.slices.records().to_vec(),
             zone: self.zone.clone(),
         })
     }
@@ -100,10 +100,9 @@ impl RoutingTable {
     pub(crate) fn restore(&mut self, snapshot: RoutingSnapshot) -> Vec<ServicePortId> {
         self.is_restored = true;
         self.zone = snapshot.zone;
-        let changes = self.slices.replace(snapshot.slices.into_iter().collect());
+        let changes = self.slices.replace(snapshot.slices);
         self.on_slices(changes);
-        let services = snapshot.services.into_iter().collect();
-        let changes = self.services.replace(services);
+        let changes = self.services.replace(snapshot.services);
         self.on_services(changes)
     }
 

@@ -97,10 +97,13 @@ impl<K: Ord + Clone, V: Clone> RelationIndex<K, V> {
     /// Returns the first list of terms that has the fewest objects, or `None` if there are no lists.
     #[must_use]
     pub fn rarest(&self, lists: Vec<Vec<IndexTerm>>) -> Option<Vec<IndexTerm>> {
-        lists.into_iter().min_by_key(|terms| {
-            let entries = terms.iter().filter_map(|term| self.get(term));
-            entries.map(BTreeMap::len).sum::<usize>()
-        })
+        lists.into_iter().min_by_key(|terms| self.count(terms))
+    }
+
+    /// Returns the number of objects under these terms.
+    pub(crate) fn count(&self, terms: &[IndexTerm]) -> usize {
+        let entries = terms.iter().filter_map(|term| self.get(term));
+        entries.map(BTreeMap::len).sum()
     }
 
     /// Returns the objects that the selector may match. They must have been added under

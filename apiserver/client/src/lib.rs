@@ -28,8 +28,9 @@
 // lists and watches objects (`list_watch.rs`). When TLS rejects a certificate as expired or not
 // yet valid, the error points to clock skew (`clock.rs`). `channel.rs` and `edge/socket.rs` carry
 // the streams of exec, attach and port-forward. Components also share the copy of watched objects
-// (`reflector.rs`, `index.rs`), the recording of Events (`recorder.rs`), the token bucket
-// (`rate_limit.rs`), and HTTP/1.1 over a given stream (`edge/dialler.rs`).
+// (`reflector.rs`, with indexes in `kind_cache.rs`), the queue of keys to reconcile (`work_queue.rs`),
+// the recording of Events (`recorder.rs`), the token bucket (`rate_limit.rs`), and
+// HTTP/1.1 over a given stream (`edge/dialler.rs`).
 //
 // Start reading at `transaction.rs` and `list_watch.rs`. Everything outside `edge/` is pure and
 // has table tests. `edge/` is tested over real connections to small servers.
@@ -56,7 +57,20 @@ pub mod list_decoder;
 mod path;
 
 #[doc(hidden)]
+pub mod key;
+
+mod interned_map;
+
+#[doc(hidden)]
 pub mod reflector;
+
+#[doc(hidden)]
+pub mod kind_cache;
+
+#[doc(hidden)]
+pub mod timer_queue;
+
+mod work_queue;
 
 #[doc(hidden)]
 pub mod index;
@@ -109,6 +123,8 @@ pub use error::FailureStatus;
 #[doc(hidden)]
 pub use error::{ApiRequestError, error_chain};
 #[doc(hidden)]
+pub use interned_map::{InternedMap, shrink_if_sparse};
+#[doc(hidden)]
 pub use list_watch::ListWatchUpdate;
 #[doc(hidden)]
 pub use path::path_segment;
@@ -117,3 +133,5 @@ pub use raw_objects::split_event;
 #[doc(hidden)]
 pub use reflector::Reflector;
 pub use transaction::TransactionOutcome;
+#[doc(hidden)]
+pub use work_queue::WorkQueue;

@@ -1,11 +1,13 @@
-//! `Reflector`: a local copy of the objects of one list-watch. A list replaces them only once it is
-//! complete, so a relist never shows a partial state.
+//! `Reflector`: a local copy of the objects of one list-watch. Every component keeps its objects in
+//! one, and the controllers add indexes with `KindCache`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::hash::Hash;
 
 use kube::Resource;
 use kube::core::ObjectMeta;
 
+use crate::interned_map::InternedMap;
 use crate::list_watch::ListWatchUpdate;
 
 /// The namespace and name of an object. The namespace of a cluster-scoped object is empty.
@@ -17,9 +19,11 @@ pub type WatchedChange<R, K = WatchedKey> = (K, Option<R>);
 /// A record `R` for each object of a kind.
 #[derive(Debug)]
 pub struct Reflector<R, K = WatchedKey> {
-    records: BTreeMap<K, R>,
-    /// The list in progress.
-    listing: Option<BTreeMap<K, R>>,
+    pub(crate) records: InternedMap<K, R>,
+    /// During a list, the keys that it has not contained yet.
+    unlisted: BTreeSet<K>,
+    /// The list that [`Reflector::apply`] holds back until it is complete.
+    listing: Option<Vec<(K, R)>>,
     /// `None` until the first list is complete.
     revision: Option<u64>,
 }
@@ -27,7 +31,8 @@ pub struct Reflector<R, K = WatchedKey> {
 impl<R, K> Default for Reflector<R, K> {
     fn default() -> Self {
         Self {
-            records: BTreeMap::new(),
+            records: InternedMap::default(),
+            unlisted: BTreeSet::new(),
             listing: None,
             revision: None,
         }
@@ -36,7 +41,7 @@ impl<R, K> Default for Reflector<R, K> {
 
 impl<R: PartialEq> Reflector<R> {
     /// Applies an update and returns what has changed. An object for which `convert` returns `None`
-    /// counts as absent.
+    /// counts as absent. A list is applied only once it is complete, so it never shows in part.
     pub fn apply<T: Resource>(
         &mut self,
         update: &ListWatchUpdate<T>,
@@ -46,16 +51,16 @@ impl<R: PartialEq> Reflector<R> {
     }
 }
 
-impl<R: PartialEq, K: Ord + Clone> Reflector<R, K> {
+impl<R, K: Ord + Hash + Clone> Reflector<R, K> {
     /// Returns the records.
     #[must_use]
-    pub const fn records(&self) -> &BTreeMap<K, R> {
+    pub const fn records(&self) -> &InternedMap<K, R> {
         &self.records
     }
 
     /// Returns the records, or `None` until the first list is complete.
     #[must_use]
-    pub fn synced_records(&self) -> Option<&BTreeMap<K, R>> {
+    pub fn synced_records(&self) -> Option<&InternedMap<K, R>> {
         self.is_synced().then_some(&self.records)
     }
 
@@ -71,6 +76,25 @@ impl<R: PartialEq, K: Ord + Clone> Reflector<R, K> {
         self.revision.unwrap_or_default()
     }
 
+    pub(crate) fn start_list(&mut self) {
+        // Iterating would make the map keep its keys in order during the first list, which is slower.
+        if !self.records.is_empty() {
+            self.unlisted = self.records.keys().cloned().collect();
+        }
+    }
+
+    pub(crate) fn mark_listed(&mut self, key: &K) {
+        self.unlisted.remove(key);
+    }
+
+    /// Returns the keys that the list did not contain, which the caller must remove.
+    pub(crate) fn finish_list(&mut self, revision: u64) -> BTreeSet<K> {
+        self.revision = Some(revision);
+        std::mem::take(&mut self.unlisted)
+    }
+}
+
+impl<R: PartialEq, K: Ord + Hash + Clone> Reflector<R, K> {
     /// Like [`Reflector::apply`], with another key than namespace and name.
     pub fn apply_by<T: Resource>(
         &mut self,
@@ -82,7 +106,7 @@ impl<R: PartialEq, K: Ord + Clone> Reflector<R, K> {
             ListWatchUpdate::Item(object) => (object.meta(), convert(object)),
             ListWatchUpdate::Deleted(object) => (object.meta(), None),
             ListWatchUpdate::Reset => {
-                self.listing = Some(BTreeMap::new());
+                self.listing = Some(Vec::new());
                 return Vec::new();
             }
             ListWatchUpdate::Synced(version) => {
@@ -91,30 +115,8 @@ impl<R: PartialEq, K: Ord + Clone> Reflector<R, K> {
                 return listed.map_or_else(Vec::new, |listed| self.replace(listed));
             }
         };
-        self.set(key(metadata), metadata, record)
-    }
 
-    /// Replaces all records and returns what has changed. This does not count as a list.
-    pub fn replace(&mut self, new: BTreeMap<K, R>) -> Vec<WatchedChange<R, K>> {
-        let mut old = std::mem::replace(&mut self.records, new);
-        let mut changes = Vec::new();
-        for (key, record) in &mut self.records {
-            match old.remove(key) {
-                // Others may share the old allocation, so keeping it avoids a second copy.
-                Some(before) if before == *record => *record = before,
-                before => changes.push((key.clone(), before)),
-            }
-        }
-        changes.extend(old.into_iter().map(|(key, before)| (key, Some(before))));
-        changes
-    }
-
-    fn set(
-        &mut self,
-        key: K,
-        metadata: &ObjectMeta,
-        record: Option<R>,
-    ) -> Vec<WatchedChange<R, K>> {
+        let key = key(metadata);
         if let Some(listing) = &mut self.listing {
             listing.extend(record.map(|record| (key, record)));
             return Vec::new();
@@ -123,14 +125,34 @@ impl<R: PartialEq, K: Ord + Clone> Reflector<R, K> {
         self.revision = self
             .revision
             .map(|old| old.max(version.parse().unwrap_or(0)));
+        Vec::from_iter(self.set(key, record))
+    }
+
+    /// Replaces all records and returns what has changed. This does not count as a list.
+    pub fn replace(&mut self, mut records: Vec<(K, R)>) -> Vec<WatchedChange<R, K>> {
+        records.sort_by(|left, right| left.0.cmp(&right.0));
+        self.start_list();
+        let mut changes = Vec::new();
+        for (key, record) in records {
+            self.mark_listed(&key);
+            changes.extend(self.set(key, Some(record)));
+        }
+        for key in std::mem::take(&mut self.unlisted) {
+            changes.extend(self.set(key, None));
+        }
+        changes
+    }
+
+    fn set(&mut self, key: K, record: Option<R>) -> Option<WatchedChange<R, K>> {
+        // Others may share the old allocation, so keeping it avoids a second copy.
         if self.records.get(&key) == record.as_ref() {
-            return Vec::new();
+            return None;
         }
         let before = match record {
-            Some(record) => self.records.insert(key.clone(), record),
+            Some(record) => self.records.insert(&key, record),
             None => self.records.remove(&key),
         };
-        vec![(key, before)]
+        Some((key, before))
     }
 }
 

@@ -78,7 +78,7 @@ impl StoreReconciler for ApiServiceReconciler {
         Box::pin(async {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                queue.add(ALL.into());
+                queue.add(ALL);
             }
         })
     }

@@ -82,7 +82,7 @@ impl StoreReconciler for NetworkObjectsReconciler {
         async move {
             loop {
                 let balancer = LoadBalancerAddress::stored(engine.store());
-                queue.add(Cow::Borrowed(""));
+                queue.add("");
                 let new_balancer = async {
                     while LoadBalancerAddress::stored(engine.store()) == balancer {
                         tokio::time::sleep(POLL_INTERVAL).await;

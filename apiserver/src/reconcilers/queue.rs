@@ -1,57 +1,52 @@
-//! The work queue of a reconciler. It holds each key once, however often the object changes.
+//! `ReconcilerQueue`: a reconciler's [`WorkQueue`], shared between its worker and what feeds it.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use stoa_client::WorkQueue;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 /// The queue of one reconciler.
 #[derive(Debug, Default)]
 pub(crate) struct ReconcilerQueue {
-    items: Mutex<BTreeSet<String>>,
-    filled: Notify,
+    work: Mutex<WorkQueue<String, Instant>>,
+    marked: Notify,
 }
 
 impl ReconcilerQueue {
-    pub(super) fn add(&self, item: Cow<'_, str>) {
-        let mut items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
-        if !items.contains(&*item) {
-            items.insert(item.into_owned());
-            self.filled.notify_one();
-        }
+    pub(super) fn add(&self, key: impl Into<String>) {
+        self.work().mark(key.into());
+        self.marked.notify_one();
     }
 
-    /// Empties the queue. Waits while there is nothing in it.
+    /// Adds a key after a second, without delaying the others. Only the worker may call this.
+    pub(super) fn retry(&self, key: String) {
+        self.work().postpone(key, Instant::now());
+    }
+
+    /// Removes the keys that are due. Waits while there are none.
     pub(super) async fn take(&self) -> BTreeSet<String> {
         loop {
-            let items = self.take_now();
-            if !items.is_empty() {
-                return items;
+            let keys = self.take_now();
+            if !keys.is_empty() {
+                return keys;
             }
-            self.filled.notified().await;
+            let retry_at = self.work().next_wake();
+            match retry_at {
+                Some(at) => timeout_at(at, self.marked.notified())
+                    .await
+                    .unwrap_or_default(),
+                None => self.marked.notified().await,
+            }
         }
     }
 
     pub(super) fn take_now(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.items.lock().unwrap_or_else(PoisonError::into_inner))
+        self.work().take_due(Instant::now())
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn keys_are_deduplicated_and_no_wakeup_is_lost() {
-        let queue = ReconcilerQueue::default();
-        for item in ["b", "a", "b"] {
-            queue.add(item.into());
-        }
-        assert_eq!(queue.take().await.into_iter().collect::<String>(), "ab");
-        let mut next = std::pin::pin!(queue.take());
-        assert!(futures::poll!(next.as_mut()).is_pending());
-        queue.add("c".into());
-        assert_eq!(next.await.into_iter().collect::<String>(), "c");
+    fn work(&self) -> MutexGuard<'_, WorkQueue<String, Instant>> {
+        self.work.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

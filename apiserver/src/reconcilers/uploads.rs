@@ -58,7 +58,7 @@ impl StoreReconciler for UploadCollector {
             loop {
                 tokio::time::sleep(ROUND_INTERVAL).await;
                 for namespace in Self.all_keys(&engine.store().view()) {
-                    queue.add(namespace.into());
+                    queue.add(namespace);
                 }
             }
         })

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use stoa_manifests::kinds::{AgentPhase, GroupPlacement};
 use stoa_manifests::resources::{CPUS, MEM, Resources};
 
-use super::notes::WaitingKey;
 use crate::allocator::Allocator;
 use crate::demand::{lacks_agents, next_agent, reservation_hold, reservation_owner};
 use crate::evict::evicted_together;
-use crate::model::{CachedReservation, CachedTask, ObjectKey};
+use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectKeyExt};
 use crate::object_cache::ObjectCache;
 use crate::preempt::Preemptor;
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+
+/// A framework and one of its classes, or a reservation's placeholder framework.
+pub(super) type WaitingKey = (ObjectKey, Option<TaskClass>);
 
 /// Maximum number of classes in a plan. The rest are planned once those have started.
 const CLASSES_MAX: usize = 2_000;

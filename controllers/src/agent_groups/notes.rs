@@ -7,27 +7,15 @@ use std::collections::BTreeMap;
 use stoa_manifests::explain::Explanation;
 use stoa_manifests::kinds::agent_group::HostProvisioning;
 
+use super::demand::WaitingKey;
 use super::group::{GroupBlocker, GroupView, MemberStage};
-use super::plan::CapacityPlan;
-use crate::model::ObjectKey;
+use super::plan::{CapacityPlan, GroupEffect};
+use crate::model::{ObjectKey, ObjectKeyExt};
 use crate::queue::TaskClass;
 use crate::txn;
 
 /// The most groups for which an explanation says why they do not suit.
 const UNSUITED_MAX: usize = 3;
-
-/// A framework and one of its classes, or a reservation's placeholder framework.
-pub(super) type WaitingKey = (ObjectKey, Option<TaskClass>);
-
-/// What a group does for a class.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum GroupEffect {
-    Starting,
-    /// Its template suits the class, but it may not grow.
-    Blocked,
-    /// Its template suits the class, but an agent made from it does not.
-    Unsuitable,
-}
 
 /// The sentences for each class, and whether agents are starting for it.
 #[derive(Debug, Default, PartialEq)]

@@ -13,10 +13,9 @@ use std::sync::Arc;
 
 use stoa_manifests::resources::{CPUS, MEM, Resources};
 
-use super::demand::{Sharing, WaitingClass, displaced_units, waiting_classes};
+use super::demand::{Sharing, WaitingClass, WaitingKey, displaced_units, waiting_classes};
 use super::ending_replicas::EndingReplicas;
 use super::group::{GroupView, MemberStage};
-use super::notes::{GroupEffect, WaitingKey};
 use super::slot::{PlanSlot, SlotOrigin};
 use super::split_gangs::SplitGang;
 use super::template;
@@ -51,6 +50,16 @@ pub(super) struct CapacityPlan {
     pub(super) ready_to_move: Vec<SplitGang>,
     /// The number of checks of a task against an agent, as a measure of cost.
     pub(super) checks: u64,
+}
+
+/// What a group does for a class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum GroupEffect {
+    Starting,
+    /// Its template suits the class, but it may not grow.
+    Blocked,
+    /// Its template suits the class, but an agent made from it does not.
+    Unsuitable,
 }
 
 /// How a group does not suit a class. An explanation names the groups that come closest first.

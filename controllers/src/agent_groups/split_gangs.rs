@@ -12,7 +12,7 @@ use stoa_manifests::kinds::recovery::HoldScope;
 use stoa_manifests::lifecycle::TaskState;
 
 use super::ScalingPass;
-use super::notes::WaitingKey;
+use super::demand::WaitingKey;
 use crate::budgets::DisruptionBudgets;
 use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::{EvictionCause, evict};

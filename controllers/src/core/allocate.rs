@@ -41,6 +41,7 @@ impl ControllerCore {
     }
 
     fn run_round(&mut self, now: UnixMillis) {
+        let _span = tracing::debug_span!("round", epoch = self.epoch).entered();
         let (preemptor, mut context) = self.preemption(now);
         let mut ready = preemptor.take_ready(&mut context);
         let nominated = ready.len();
@@ -48,6 +49,9 @@ impl ControllerCore {
         let (writes, unplaced) =
             self.allocator
                 .run_round(&self.cache, &mut self.queue, &ready, now);
+        if !writes.is_empty() {
+            tracing::debug!(writes = writes.len(), "bindings and offers planned");
+        }
         self.push(writes);
 
         // `ready` ends with the successors of deleted Pods. Only the nominations before them count

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::ControllerCore;
 use crate::effect::QueuedWrite;
 use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName};
-use crate::object_cache::{CacheChange, ListWatchEvent, ObjectDelta, WatchedEvent};
+use crate::object_cache::{
+    CacheChange, ListWatchEvent, ObjectDelta, WatchedEvent, changes_bound_task_limit,
+};
 use crate::time::UnixMillis;
 
 impl ControllerCore {
@@ -25,7 +27,7 @@ impl ControllerCore {
 
     pub(super) fn apply_listed_task(&mut self, task: CachedTask, now: UnixMillis) {
         // Nothing is placed before the first list is complete. During a later list, placement goes on.
-        if !self.cache.tasks.synced() {
+        if !self.cache.tasks.is_synced() {
             self.allocator.parts().ledger.start_loading();
         }
         for change in self.cache.apply_task(task, now) {
@@ -99,7 +101,7 @@ impl ControllerCore {
                 self.allocator.observe_reservation(&self.cache, delta)
             }
             CacheChange::Quota(delta)
-                if delta.changes_bound_task_limit()
+                if changes_bound_task_limit(delta)
                     || self.allocator.depends_on_quota(&delta.latest().key) =>
             {
                 self.allocator.mark_freed();
@@ -126,6 +128,9 @@ impl ControllerCore {
         delta: &ObjectDelta<CachedTask>,
         now: UnixMillis,
     ) -> Vec<QueuedWrite> {
+        if self.synced {
+            log_progress(delta);
+        }
         self.queue.observe(&self.cache, delta, now);
         self.queue.regroup_pods(&self.cache, delta, now);
         self.queue.regroup_evicted(&self.cache, delta, now);
@@ -167,5 +172,25 @@ impl ControllerCore {
         for key in keys {
             self.queue.reorder(&self.cache, &key, now);
         }
+    }
+}
+
+/// Logs a committed binding or change of state, whoever has written it. The agent's span `run` has
+/// the same fields, so one search follows a task through both logs.
+fn log_progress(delta: &ObjectDelta<CachedTask>) {
+    let Some(new) = delta.new.as_deref() else {
+        return;
+    };
+    let task = &new.key;
+    let uid = &new.meta.uid;
+    let attempt = new.attempt;
+
+    if let Some(agent) = &new.agent
+        && delta.differs(|task| (&task.agent, task.attempt))
+    {
+        tracing::debug!(%task, %uid, attempt, %agent, "task bound");
+    }
+    if delta.differs(|task| task.state) {
+        tracing::debug!(%task, %uid, attempt, state = ?new.state, "task state changed");
     }
 }

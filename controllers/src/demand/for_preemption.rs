@@ -10,7 +10,7 @@ use stoa_manifests::kinds::DemandSource;
 use stoa_manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 
 use super::{Demands, OwnerDemand};
-use crate::model::ObjectKey;
+use crate::model::{ObjectKey, ObjectKeyExt};
 use crate::object_cache::ObjectCache;
 use crate::preempt::ExternalDemands;
 use crate::queue::SchedulingUnit;

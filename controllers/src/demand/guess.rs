@@ -4,7 +4,7 @@
 use stoa_manifests::kinds::DemandSource;
 use stoa_manifests::resources::{CPUS, MEM, Milli, Resources};
 
-use super::placeholders::DemandView;
+use super::context::DemandView;
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{CachedFramework, CachedPool, sum_scalars, with_cpus};
 use crate::placement::may_offer;

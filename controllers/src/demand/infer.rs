@@ -16,9 +16,10 @@ use std::sync::Arc;
 use stoa_manifests::kinds::DemandSource;
 use stoa_manifests::resources::Resources;
 
+use super::context::DemandView;
 use super::coverage::{OfferCoverage, OfferedSlot};
 use super::history::OfferHistory;
-use super::placeholders::{DemandView, Wanted, template};
+use super::wanted::{Wanted, template};
 use super::{OwnerDemand, guess, is_guess};
 use crate::ledger::self_and_ancestors;
 use crate::model::{

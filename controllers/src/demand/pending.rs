@@ -8,8 +8,8 @@ use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::DemandSource;
 
 use super::OwnerDemand;
+use super::context::DemandContext;
 use super::infer::{Inference, WAITING_MAX};
-use super::placeholders::DemandContext;
 use crate::model::ObjectKey;
 use crate::queue::{ClassDemand, SchedulingQueue, TaskClass};
 

@@ -1,100 +1,18 @@
 //! Makes the placeholders in the queue match what their owners want.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use smol_str::format_smolstr;
-use stoa_manifests::kinds::{self, DemandSource, Scheduler};
-use stoa_manifests::resources::Resources;
+use stoa_manifests::kinds::Scheduler;
 
-use super::pending::PendingDemand;
+use super::context::{DemandContext, DemandView};
+use super::wanted::Wanted;
 use super::{Demands, OwnerDemand, infer, is_guess, reservation};
-use crate::fairness::{FairShares, Shares};
-use crate::ledger::Ledger;
-use crate::model::{Cacheable, CachedMeta, CachedTask, ObjectKey};
-use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::fairness::FairShares;
+use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectKeyExt};
+use crate::object_cache::ObjectDelta;
 use crate::preempt::Preemptor;
-use crate::queue::SchedulingQueue;
 use crate::time::UnixMillis;
-use crate::tracked_offers::OfferIndex;
-
-/// The state that an update of the demands reads and changes.
-#[derive(Debug)]
-pub(crate) struct DemandContext<'a> {
-    pub cache: &'a mut ObjectCache,
-    pub queue: &'a mut SchedulingQueue,
-    pub ledger: &'a mut Ledger,
-    pub shares: &'a mut Shares,
-    pub offers: &'a mut OfferIndex,
-    pub preemptor: &'a mut Preemptor,
-    pub now: UnixMillis,
-}
-
-/// The state from which one demand is computed.
-#[derive(Debug)]
-pub(super) struct DemandView<'a> {
-    pub(super) cache: &'a ObjectCache,
-    pub(super) queue: &'a SchedulingQueue,
-    pub(super) ledger: &'a Ledger,
-    pub(super) shares: &'a Shares,
-    pub(super) offers: &'a OfferIndex,
-    pub(super) fair_shares: &'a FairShares,
-    pub(super) now: UnixMillis,
-}
-
-/// What a framework or reservation waits for.
-#[derive(Debug, Default)]
-pub(super) struct Wanted {
-    /// The tasks that its placeholders are to resemble.
-    pub(super) tasks: Vec<Arc<CachedTask>>,
-    /// What its pending tasks wait for, if it has any.
-    pub(super) pending: Option<PendingDemand>,
-    /// Whether it wants further tasks, which outstanding offers fit.
-    pub(super) is_offered: bool,
-    pub(super) may_preempt: bool,
-    pub(super) source: Option<DemandSource>,
-    /// When this changes by itself.
-    pub(super) timer_at: Option<UnixMillis>,
-}
-
-impl Wanted {
-    /// Removes a task that the placeholder stands for. Returns false if there is none.
-    fn take(&mut self, placeholder: &CachedTask) -> bool {
-        let found = self.tasks.iter().position(|task| {
-            task.shape.is_equivalent(&placeholder.shape)
-                && self.source.is_some_and(is_guess) == placeholder.is_guess
-                && self.may_preempt != placeholder.never_preempts
-        });
-        found.map(|at| self.tasks.remove(at)).is_some()
-    }
-}
-
-/// Returns a pending task that requests these resources and has no other requirements.
-pub(super) fn template(resources: Resources) -> CachedTask {
-    static EMPTY: LazyLock<CachedTask> = LazyLock::new(|| {
-        CachedTask::parse(
-            kinds::Task::new("", kinds::TaskSpec::default()),
-            UnixMillis::EPOCH,
-        )
-    });
-    let mut task = EMPTY.clone();
-    let shape = Arc::make_mut(&mut task.shape);
-    (shape.resources, shape.required_abilities) = (resources, Default::default());
-    task
-}
-
-impl DemandContext<'_> {
-    fn view<'v>(&'v self, fair_shares: &'v FairShares) -> DemandView<'v> {
-        DemandView {
-            cache: self.cache,
-            queue: self.queue,
-            ledger: self.ledger,
-            shares: self.shares,
-            offers: self.offers,
-            fair_shares,
-            now: self.now,
-        }
-    }
-}
 
 impl Demands {
     /// Updates the demands that are due. Returns the placeholders that were added or removed.

@@ -11,7 +11,8 @@ use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{self, Constraint, ConstraintOperator};
 use stoa_manifests::resources::Resources;
 
-use super::placeholders::{DemandView, Wanted, template};
+use super::context::DemandView;
+use super::wanted::{Wanted, template};
 use super::{Demands, GuaranteeHeadroom};
 use crate::ledger::{Ledger, is_within, self_and_ancestors};
 use crate::model::{

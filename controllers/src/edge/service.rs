@@ -184,7 +184,7 @@ async fn run_once(
 struct ControllerLoop {
     options: Options,
     clock: MonotonicClock,
-    core: ControllerCore,
+    core: Box<ControllerCore>,
     events: mpsc::Receiver<Event>,
     reviews: mpsc::Receiver<QueuedReview>,
     inbox: mpsc::Sender<Event>,
@@ -226,7 +226,7 @@ impl ControllerLoop {
             reviews: options.reviews.open(),
             options,
             clock,
-            core,
+            core: Box::new(core),
             events,
             inbox,
             heartbeat_interval,

@@ -13,8 +13,7 @@ use stoa_manifests::explain::{Cause, Explanation};
 
 use crate::model::ObjectKey;
 use crate::queue::{QueuePosition, SchedulingQueue, TaskClass};
-use crate::time::UnixMillis;
-use crate::timer_queue::TimerQueue;
+use crate::time::{TimerQueue, UnixMillis};
 
 /// A framework and one class of its tasks.
 pub(super) type ClassKey = Arc<(ObjectKey, TaskClass)>;

@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use stoa_client::shrink_if_sparse;
 use stoa_manifests::duration::Span;
 use stoa_manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
 use super::class_explanations::{ClassExplanations, ClassKey, matches_class};
+use super::context::ExplainContext;
 use super::expected_starts::ExpectedStarts;
 use super::reasons::{self, Precheck};
 use crate::agent_groups::ScalingNotes;
@@ -23,8 +25,7 @@ use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 use crate::preempt::Preemptor;
 use crate::queue::{QueuePosition, SchedulingQueue};
 use crate::task_events;
-use crate::time::UnixMillis;
-use crate::timer_queue::TimerQueue;
+use crate::time::{TimerQueue, UnixMillis};
 
 /// Delay before the first explanation. Most tasks are placed sooner.
 const INITIAL_DELAY: Span = Span::from_ms(300);
@@ -93,18 +94,6 @@ pub(crate) struct Explainer {
     interval: Span,
     /// Number of tasks, classes and agents examined.
     steps: u64,
-}
-
-/// The read-only inputs of one pass.
-#[derive(Clone, Copy)]
-pub(super) struct ExplainContext<'a> {
-    pub(super) cache: &'a ObjectCache,
-    pub(super) allocator: &'a Allocator,
-    pub(super) preemptor: &'a Preemptor,
-    pub(super) scaling: &'a ScalingNotes,
-    pub(super) starts: &'a ExpectedStarts,
-    pub(super) queue: &'a SchedulingQueue,
-    pub(super) now: UnixMillis,
 }
 
 impl Explainer {
@@ -215,6 +204,7 @@ impl Explainer {
     fn forget(&mut self, task: &ObjectKey) {
         self.leave_class(task);
         let at = self.tasks.remove(task).and_then(|wait| wait.at);
+        shrink_if_sparse(&mut self.tasks);
         if let Some(at) = at {
             self.schedule.remove(at, task.clone());
         }

@@ -11,11 +11,11 @@ use stoa_manifests::kinds::{DemandSource, Preemption};
 use stoa_manifests::resources::{Resources, amount_text};
 
 use super::agent_scan::ScanRequest;
-use super::explainer::ExplainContext;
+use super::context::ExplainContext;
 use super::obstacle_text::describe_pool;
 use crate::fairness::Precedence;
 use crate::ledger::{is_within, self_and_ancestors};
-use crate::model::ObjectKey;
+use crate::model::{ObjectKey, ObjectKeyExt};
 use crate::object_cache::VictimRank;
 use crate::preempt::{NoVictims, borrowed_by, may_preempt};
 use crate::queue::TaskClass;

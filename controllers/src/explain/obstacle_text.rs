@@ -5,7 +5,7 @@ use stoa_manifests::feasibility::Infeasibility;
 
 use crate::allocator::Allocator;
 use crate::ledger::SoftHoldOwner;
-use crate::model::{CachedAgent, ObjectKey, ObjectName};
+use crate::model::{CachedAgent, ObjectKey, ObjectKeyExt, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::PlacementObstacle;
 use crate::preempt::is_nomination;

@@ -6,7 +6,7 @@ use stoa_manifests::explain::{Cause, Explanation};
 use stoa_manifests::resources::{Milli, Resources, amount_text};
 
 use super::agent_scan::ScanRequest;
-use super::explainer::ExplainContext;
+use super::context::ExplainContext;
 use super::obstacle_text::describe_starved;
 use super::summary::{never, single_cause};
 use crate::count_limits::{CountLimit, blocking_quota};

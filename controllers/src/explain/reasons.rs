@@ -7,7 +7,7 @@ use stoa_manifests::explain::{Cause, Explanation, Refused};
 use stoa_manifests::resources::Resources;
 
 use super::agent_scan::{AgentRemedy, AgentScan, ScanRequest, ScanResult};
-use super::explainer::ExplainContext;
+use super::context::ExplainContext;
 use super::notes;
 use super::obstacle_text::describe_guarantee;
 use super::quota::{
@@ -16,7 +16,7 @@ use super::quota::{
 use super::reservations::explain_reservation;
 use super::summary::{never, single_cause, summarise};
 use super::volumes::{explain_volumes, volume_notes};
-use crate::model::{CachedFramework, ObjectKey};
+use crate::model::{CachedFramework, ObjectKey, ObjectKeyExt};
 use crate::object_cache::ObjectCache;
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};

@@ -3,7 +3,7 @@
 use stoa_manifests::resources::{CPUS, REVOCABLE_CPUS};
 
 use super::agent_scan::ScanRequest;
-use super::explainer::ExplainContext;
+use super::context::ExplainContext;
 use crate::object_cache::VictimRank;
 
 /// Returns the note, if any agent has revocable CPUs. `work` is increased by the agents examined.

@@ -12,7 +12,7 @@ use stoa_manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::workload::{IndexParent, IndexParentState, blocking_cause};
 
-use super::{Cacheable, CachedGroup, CachedMeta, HasMeta, ObjectKey, from};
+use super::{Cacheable, CachedGroup, CachedMeta, ObjectKey};
 use crate::time::UnixMillis;
 
 /// A Task, TaskGroup or Job that names parents, or has unmet conditions about former ones.
@@ -154,18 +154,6 @@ pub struct CachedJob {
     pub(crate) dependant: Option<Box<Dependant>>,
 }
 
-impl HasMeta for CachedJob {
-    type Key = ObjectKey;
-
-    fn key(&self) -> &ObjectKey {
-        &self.key
-    }
-
-    fn meta(&self) -> &CachedMeta {
-        &self.meta
-    }
-}
-
 impl Cacheable for CachedJob {
     type Kind = Job;
 
@@ -194,8 +182,8 @@ impl Cacheable for CachedJob {
             }
         }
         Self {
-            key: from::key(&job.metadata),
-            meta: from::meta(&job.metadata),
+            key: ObjectKey::from_metadata(&job.metadata),
+            meta: CachedMeta::from_metadata(&job.metadata),
             has_succeeded,
             ended_indexes: EndedIndexes::of(job.status.as_ref()),
             open_index_parents,

@@ -11,8 +11,8 @@ use stoa_manifests::kinds::{
 };
 use stoa_manifests::resources::Resources;
 
-use super::from::{exact_resources, key, meta};
-use super::{Cacheable, CachedAgent, CachedMeta, HasMeta, ObjectKey, ObjectName};
+use super::amount::exact_resources;
+use super::{Cacheable, CachedAgent, CachedMeta, ObjectKey, ObjectKeyExt, ObjectName};
 use crate::time::UnixMillis;
 
 /// The Mesos capability that a framework needs to receive offers from agents with GPUs.
@@ -305,18 +305,6 @@ fn has_capability(info: &Value, wanted: &str) -> bool {
     types.any(|capability| capability == wanted)
 }
 
-impl HasMeta for CachedFramework {
-    type Key = ObjectKey;
-
-    fn key(&self) -> &ObjectKey {
-        &self.key
-    }
-
-    fn meta(&self) -> &CachedMeta {
-        &self.meta
-    }
-}
-
 impl Cacheable for CachedFramework {
     type Kind = kinds::Framework;
 
@@ -335,8 +323,8 @@ impl Cacheable for CachedFramework {
             }
         }
         Self {
-            key: key(&kind.metadata),
-            meta: meta(&kind.metadata),
+            key: ObjectKey::from_metadata(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             pool,
             pools,
             scheduler: spec.scheduler,

@@ -16,6 +16,7 @@ use stoa_manifests::resources::{CPUS, ResourceList, Resources, canonical};
 use stoa_manifests::resources::{GPUS, Milli};
 
 use self::disruption::allows_consolidation;
+use super::amount::exact_resources;
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
     DeclaredTasks, Dependant, GroupHost, ObjectKey, ObjectName, ReservedParts,
@@ -28,45 +29,12 @@ const DEFAULT_REFUSE: Span = Span::from_secs(5);
 /// Mesos's upper limit for `refuse_seconds`.
 const REFUSE_MAX: Span = Span::from_hours(365 * 24);
 
-pub(super) fn meta(from: &ObjectMeta) -> CachedMeta {
-    CachedMeta {
-        uid: from.uid.clone().unwrap_or_default(),
-        version: version(from),
-        created_at: from
-            .creation_timestamp
-            .as_ref()
-            .map_or(UnixMillis::EPOCH, |time| UnixMillis::from_timestamp(time.0)),
-        deleting: from.deletion_timestamp.is_some(),
-        finalizers: from.finalizers.clone().unwrap_or_default(),
-        owners: from.owner_references.clone().unwrap_or_default(),
-    }
-}
-
-fn version(from: &ObjectMeta) -> u64 {
-    from.resource_version
-        .as_deref()
-        .and_then(|v| v.parse().ok())
-        .unwrap_or(0)
-}
-
 fn is_consolidating(agent: &ObjectMeta) -> bool {
     (agent.annotations.as_ref()).is_some_and(|all| all.contains_key(CONSOLIDATING_ANNOTATION))
 }
 
 fn name(from: &ObjectMeta) -> ObjectName {
     from.name.as_deref().unwrap_or_default().into()
-}
-
-pub(super) fn key(from: &ObjectMeta) -> ObjectKey {
-    let namespace = from.namespace.as_deref().unwrap_or_default();
-    ObjectKey {
-        namespace: namespace.into(),
-        name: name(from),
-    }
-}
-
-pub(super) fn exact_resources(list: &ResourceList) -> Resources {
-    list.exact().unwrap_or_default()
 }
 
 /// Interprets `refuseSeconds` as Mesos does: 5 s if missing or negative, and at most 365 days.
@@ -109,7 +77,7 @@ impl Cacheable for CachedPool {
         });
         Self {
             name: name(&kind.metadata),
-            meta: meta(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             weight_milli: weight_milli(kind.spec.weight),
             weight_range_milli: (kind.spec.weight_range)
                 .map(|range| (weight_milli(range.min), weight_milli(range.max))),
@@ -157,8 +125,8 @@ impl Cacheable for CachedGroup {
         let status = kind.status.unwrap_or_default();
         Self {
             dependant: Dependant::of_group(&kind.metadata, kind.spec.after.as_ref(), &status),
-            key: key(&kind.metadata),
-            meta: meta(&kind.metadata),
+            key: ObjectKey::from_metadata(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             placement: kind.spec.placement,
             generation: kind.metadata.generation,
             spec: kind.spec,
@@ -175,17 +143,19 @@ impl Cacheable for CachedReservation {
             expires_at: kind
                 .ends_at()
                 .map(|time| UnixMillis::from_timestamp(time.0)),
-            key: key(&kind.metadata),
-            meta: meta(&kind.metadata),
+            key: ObjectKey::from_metadata(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             pool: kind.spec.pool.as_str().into(),
-            framework: (kind.spec.framework).map(|name| key(&kind.metadata).sibling(&name)),
-            task: (kind.spec.task).map(|name| key(&kind.metadata).sibling(&name)),
+            framework: (kind.spec.framework)
+                .map(|name| ObjectKey::from_metadata(&kind.metadata).sibling(&name)),
+            task: (kind.spec.task)
+                .map(|name| ObjectKey::from_metadata(&kind.metadata).sibling(&name)),
             lends: kind.spec.lend,
             count: usize::try_from(kind.spec.count).unwrap_or(usize::MAX),
             exclusive: kind.spec.exclusive,
             drain: kind.spec.drain,
             parent: kind.spec.from.map(|from| {
-                let sibling = || super::from::key(&kind.metadata).sibling(&from);
+                let sibling = || ObjectKey::from_metadata(&kind.metadata).sibling(&from);
                 ObjectKey::parse(&from).unwrap_or_else(sibling)
             }),
             starts_at: (kind.spec.starts_at).map(|time| UnixMillis::from_timestamp(time.0)),
@@ -208,7 +178,7 @@ impl Cacheable for CachedOffer {
     fn parse(kind: kinds::Offer, _now: UnixMillis) -> Self {
         let spec = kind.spec;
         let status = kind.status.unwrap_or_default();
-        let key = key(&kind.metadata);
+        let key = ObjectKey::from_metadata(&kind.metadata);
         let resources = if status.accepted.is_empty() {
             &spec.resources
         } else {
@@ -220,7 +190,7 @@ impl Cacheable for CachedOffer {
             exact_resources(resources)
         };
         Self {
-            meta: meta(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             framework: key.sibling(&spec.framework),
             shared_with: spec.shared_with.iter().map(|of| key.sibling(of)).collect(),
             accepted_by: status.accepted_by.as_ref().map(|of| key.sibling(of)),
@@ -278,7 +248,7 @@ impl Cacheable for CachedAgent {
         let allocatable = without_disabled_gpus(exact_resources(usable), &gpu_cards);
         Self {
             name: name(&kind.metadata),
-            meta: meta(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             pod_addresses: status.pod_addresses(),
             phase: status.phase,
             since: status

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use stoa_manifests::condition::Condition;
 use stoa_manifests::duration::Span;
 use stoa_manifests::feasibility::AgentProperties;
@@ -16,47 +15,11 @@ use stoa_manifests::kinds::{
 };
 use stoa_manifests::resources::{Milli, Resources};
 
-use super::{
-    CachedReservation, CachedTask, DeclaredTasks, Dependant, HasMeta, ObjectKey, ObjectName,
-    ReservedParts,
-};
+use super::{CachedMeta, DeclaredTasks, Dependant, ObjectKey, ObjectName, ReservedParts};
 use crate::time::UnixMillis;
 
 /// Reason on an agent's `Ready` condition when the agent shuts down and stops its tasks.
 const STOPPED_REASON: &str = "Stopped";
-
-/// The metadata that all cached objects have.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct CachedMeta {
-    /// `metadata.uid`.
-    pub uid: String,
-    /// `resourceVersion`. Stoa's API server uses a single increasing counter.
-    pub version: u64,
-    /// Creation time.
-    pub created_at: UnixMillis,
-    /// Whether `deletionTimestamp` is set.
-    pub deleting: bool,
-    /// `metadata.finalizers`.
-    pub finalizers: Vec<String>,
-    /// `metadata.ownerReferences`.
-    pub owners: Vec<OwnerReference>,
-}
-
-impl CachedMeta {
-    /// Hides the owner of a derived object, which the server removes itself, from the garbage collector.
-    pub(super) fn without_owners_if(mut self, is_derived: bool) -> Self {
-        if is_derived {
-            self.owners = Vec::new();
-        }
-        self
-    }
-
-    /// Whether the object with this uid is one of the owners.
-    #[must_use]
-    pub(crate) fn is_owned_by(&self, uid: &str) -> bool {
-        self.owners.iter().any(|owner| owner.uid == uid)
-    }
-}
 
 /// A parsed ResourcePool.
 #[derive(Clone, Debug, PartialEq)]
@@ -381,28 +344,3 @@ impl CachedAgent {
         self.conditions.iter().any(stopped)
     }
 }
-
-macro_rules! objects {
-    ($($Kind:ident by $key:ident: $Key:ty),* $(,)?) => {$(
-        impl HasMeta for $Kind {
-            type Key = $Key;
-
-            fn key(&self) -> &$Key {
-                &self.$key
-            }
-
-            fn meta(&self) -> &CachedMeta {
-                &self.meta
-            }
-        }
-    )*};
-}
-
-objects!(
-    CachedPool by name: ObjectName,
-    CachedTask by key: ObjectKey,
-    CachedGroup by key: ObjectKey,
-    CachedReservation by key: ObjectKey,
-    CachedOffer by key: ObjectKey,
-    CachedAgent by name: ObjectName,
-);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::{CachedMeta, HasMeta, ObjectKey, from};
+use super::{CachedMeta, ObjectKey};
 
 /// An API resource type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +65,8 @@ impl PartialObject {
     #[must_use]
     pub fn from_metadata(metadata: &ObjectMeta) -> Self {
         Self {
-            key: from::key(metadata),
-            meta: from::meta(metadata),
+            key: ObjectKey::from_metadata(metadata),
+            meta: CachedMeta::from_metadata(metadata),
         }
     }
 
@@ -75,17 +75,5 @@ impl PartialObject {
     #[must_use]
     pub(crate) fn is_gc_relevant(&self) -> bool {
         !self.meta.owners.is_empty() || self.meta.deleting && !self.meta.finalizers.is_empty()
-    }
-}
-
-impl HasMeta for PartialObject {
-    type Key = ObjectKey;
-
-    fn key(&self) -> &ObjectKey {
-        &self.key
-    }
-
-    fn meta(&self) -> &CachedMeta {
-        &self.meta
     }
 }

@@ -9,7 +9,7 @@ use stoa_manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
 use stoa_manifests::selector::LabelOperator;
 use stoa_manifests::{stored_bytes, task_quota};
 
-use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
+use super::{Cacheable, CachedMeta, ObjectKey};
 use crate::time::UnixMillis;
 
 /// A parsed ResourceQuota.
@@ -57,18 +57,6 @@ pub(crate) enum TaskMeasure {
     StoredBytes,
 }
 
-impl HasMeta for CachedQuota {
-    type Key = ObjectKey;
-
-    fn key(&self) -> &ObjectKey {
-        &self.key
-    }
-
-    fn meta(&self) -> &CachedMeta {
-        &self.meta
-    }
-}
-
 impl Cacheable for CachedQuota {
     type Kind = ResourceQuota;
 
@@ -82,8 +70,8 @@ impl Cacheable for CachedQuota {
         };
         let annotations = quota.metadata.annotations.as_ref();
         Self {
-            key: from::key(&quota.metadata),
-            meta: from::meta(&quota.metadata),
+            key: ObjectKey::from_metadata(&quota.metadata),
+            meta: CachedMeta::from_metadata(&quota.metadata),
             entries,
             is_out_of_bytes: annotations
                 .is_some_and(|all| all.contains_key(stored_bytes::FULL_ANNOTATION)),

@@ -1,12 +1,11 @@
 //! `RawObject`: an object cached in its API form, for kinds that need no parsing.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
-use super::{Cacheable, CachedMeta, HasLabels, HasMeta, ObjectKey, from};
+use super::{Cacheable, CachedMeta, ObjectKey};
 use crate::time::UnixMillis;
 
 /// An object cached in its API form.
@@ -18,24 +17,6 @@ pub struct RawObject<K> {
     pub meta: CachedMeta,
     /// The object.
     pub object: K,
-}
-
-impl<K: Debug> HasMeta for RawObject<K> {
-    type Key = ObjectKey;
-
-    fn key(&self) -> &ObjectKey {
-        &self.key
-    }
-
-    fn meta(&self) -> &CachedMeta {
-        &self.meta
-    }
-}
-
-impl<K: Debug + Resource> HasLabels for RawObject<K> {
-    fn labels(&self) -> Option<&BTreeMap<String, String>> {
-        self.object.meta().labels.as_ref()
-    }
 }
 
 impl<K> Cacheable for RawObject<K>
@@ -53,8 +34,8 @@ where
         let is_derived = K::kind(&()) == "Volume"
             && stoa_manifests::derived::has_persistent_volume_owner(object.meta());
         Self {
-            key: from::key(object.meta()),
-            meta: from::meta(object.meta()).without_owners_if(is_derived),
+            key: ObjectKey::from_metadata(object.meta()),
+            meta: CachedMeta::from_metadata(object.meta()).without_owners_if(is_derived),
             object,
         }
     }

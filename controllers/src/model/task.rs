@@ -8,7 +8,7 @@ use stoa_manifests::kinds::{ClaimReference, Eviction};
 use stoa_manifests::lifecycle::{TaskState, UnreachableTimeout};
 use stoa_manifests::resources::{Milli, Resources};
 
-use super::{CachedMeta, Dependant, HasLabels, ObjectKey, ObjectName, TaskShape};
+use super::{CachedMeta, Dependant, ObjectKey, ObjectKeyExt, ObjectName, TaskShape};
 use crate::time::UnixMillis;
 
 /// The label that the Pods of one Job share.
@@ -251,12 +251,6 @@ pub struct MesosAckState {
     pub all_acked: bool,
     /// When the task finished, or `EPOCH` if unknown.
     pub finished_at: UnixMillis,
-}
-
-impl HasLabels for CachedTask {
-    fn labels(&self) -> Option<&BTreeMap<String, String>> {
-        Some(&self.labels)
-    }
 }
 
 impl CachedTask {

@@ -3,7 +3,7 @@
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{DEFAULT_GRACE, Eviction, RunTime};
 
-use super::CachedTask;
+use super::{CachedTask, ObjectKeyExt};
 use crate::time::UnixMillis;
 
 /// The time that a stop takes besides the grace period: the eviction's write, and the agent's report.

@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use stoa_manifests::task_quota::user_share;
 
 use super::{ExceededQuota, ObjectCache, ObjectDelta};
-use crate::model::{CachedQuota, CachedTask, ObjectKey, ObjectName};
+use crate::model::{CachedQuota, CachedTask, ObjectKey, ObjectKeyExt, ObjectName};
 
 /// An entry `pods` that has no place for further tasks.
 #[derive(Clone, Copy, Debug)]
@@ -97,13 +97,11 @@ impl ObjectCache {
     }
 }
 
-impl ObjectDelta<CachedQuota> {
-    /// Whether the quota now allows another number of bound tasks.
-    pub(crate) fn changes_bound_task_limit(&self) -> bool {
-        let [old, new] =
-            [&self.old, &self.new].map(|quota| Some(quota.as_ref()?.bound_task_entry()?.hard));
-        old != new
-    }
+/// Whether the quota now allows another number of bound tasks.
+pub(crate) fn changes_bound_task_limit(delta: &ObjectDelta<CachedQuota>) -> bool {
+    let [old, new] =
+        [&delta.old, &delta.new].map(|quota| Some(quota.as_ref()?.bound_task_entry()?.hard));
+    old != new
 }
 
 impl BoundTaskIndex {

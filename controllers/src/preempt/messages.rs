@@ -3,7 +3,7 @@
 use super::victim_search::PreemptionPlan;
 use crate::effect::EventRecord;
 use crate::evict::EvictionCause;
-use crate::model::CachedTask;
+use crate::model::{CachedTask, ObjectKeyExt};
 use crate::object_cache::ObjectCache;
 use crate::queue::SchedulingUnit;
 use crate::task_events;

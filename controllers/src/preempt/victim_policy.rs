@@ -34,7 +34,9 @@ use super::candidate::VictimGroup;
 use crate::evict::EvictionCause;
 use crate::fairness::Shares;
 use crate::ledger::{is_within, self_and_ancestors};
-use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, RequeueCause, sum_scalars};
+use crate::model::{
+    CachedPool, CachedTask, ObjectKey, ObjectKeyExt, ObjectName, RequeueCause, sum_scalars,
+};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::queue::SchedulingUnit;
 use crate::time::UnixMillis;

@@ -8,7 +8,9 @@ use stoa_manifests::kinds::{RunTime, Scheduler};
 use stoa_manifests::resources::{CPUS, Milli, Resources};
 
 use super::TaskClass;
-use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, sum_scalars, with_cpus};
+use crate::model::{
+    CachedFramework, CachedPool, CachedTask, ObjectKeyExt, ObjectName, sum_scalars, with_cpus,
+};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::placement::ColocatedRequest;
 use crate::time::UnixMillis;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use stoa_client::index::SelectorIndex;
 use stoa_manifests::duration::Span;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::budgets::{DisruptionBudget, budget_selector};
 use crate::effect::WriteOutcome;
 use crate::model::{ObjectKey, ObjectRef, RawObject};
@@ -62,13 +62,14 @@ impl Reconciler for BudgetReconciler {
         if !marked.is_empty() {
             self.next_at = now + RECOUNT_INTERVAL;
             for key in marked {
+                let _span = enter_span("budgets", &key);
                 let Some(of) = cluster.cache.budgets.get(&key) else {
                     continue;
                 };
                 let counted = DisruptionBudget::count(of, cluster.cache);
                 if let Some(status) = changed_status(of, &counted, now) {
                     result.writes.push(ReconcileWrite::status(&**of, &status));
-                    self.work_queue.write_started(key);
+                    self.work_queue.hold(key);
                 }
             }
         }

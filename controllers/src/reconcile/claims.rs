@@ -13,7 +13,7 @@ use serde_json::json;
 use stoa_manifests::bundle::TransactionOperation;
 use stoa_manifests::storage::{self, CLAIM_FINALIZER};
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
@@ -55,6 +55,7 @@ impl Reconciler for ClaimReconciler {
         let cache = cluster.cache;
         let mut result = ReconcileResult::default();
         for key in self.queue.take_due(now) {
+            let _span = enter_span("claims", &key);
             let last_message = self.unbound.remove(&key);
             let Some(claim) = cache.claims.get(&key) else {
                 continue;
@@ -84,7 +85,7 @@ impl Reconciler for ClaimReconciler {
             if !operations.is_empty() {
                 let object = object_ref(&**claim);
                 result.writes.push(ReconcileWrite { object, operations });
-                self.queue.write_started(key);
+                self.queue.hold(key);
             }
         }
         result.wake_at = self.queue.next_wake();

@@ -169,7 +169,7 @@ impl Reconciler for CountsReconciler {
                 }
             };
             if let Some(write) = write {
-                self.work_queue.write_started(mark);
+                self.work_queue.hold(mark);
                 result.writes.push(write);
             }
         }

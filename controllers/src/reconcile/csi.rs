@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::NodeSelectorTerm;
 use stoa_manifests::kinds::{AgentPhase, CsiPlugin};
 use stoa_manifests::storage::{self, VOLUME_NAMESPACE};
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, CachedVolume, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
@@ -73,13 +73,14 @@ impl Reconciler for CsiReconciler {
         let cache = cluster.cache;
         let mut result = ReconcileResult::default();
         for object in self.queue.take_due(now) {
+            let _span = enter_span("csi", &object.key);
             let operations = match object.resource_type.kind.as_str() {
                 "Volume" => provision::for_volume(cache, &object.key),
                 "VolumeAttachment" => attachment::operations(cache, &object.key),
                 _ => provision::for_claim(cache, &object.key),
             };
             if let Some(operations) = operations {
-                self.queue.write_started(object.clone());
+                self.queue.hold(object.clone());
                 result.writes.push(ReconcileWrite { object, operations });
             }
         }

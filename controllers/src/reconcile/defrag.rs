@@ -19,7 +19,7 @@ use crate::defrag::{DefragMove, DefragSearch};
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::evict::EvictionCause;
 use crate::ledger::Ledger;
-use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef, ReservationHold};
+use crate::model::{CachedTask, ObjectKey, ObjectKeyExt, ObjectName, ObjectRef, ReservationHold};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::time::UnixMillis;
 

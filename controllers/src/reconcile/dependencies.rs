@@ -18,7 +18,7 @@ use stoa_manifests::workload::IndexSet;
 use self::ancestors::AncestorIndex;
 use self::debounce::DependantDebounce;
 use self::work::{Work, WorkKey, WorkProgress};
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::ObjectRef;
 use crate::object_cache::{CacheChange, ObjectCache};
@@ -95,13 +95,14 @@ impl Reconciler for DependencyReconciler {
             self.work_queue.mark(key);
         }
         for key in self.work_queue.take_due(now) {
+            let _span = enter_span("dependencies", &key.1);
             let write = Work::find(cluster.cache, &key).and_then(|work| {
                 let status = self.status_write(cluster.cache, work, now);
                 status.or_else(|| self.finalizer_write(work))
             });
             if let Some(write) = write {
                 result.writes.push(write);
-                self.work_queue.write_started(key);
+                self.work_queue.hold(key);
             }
         }
         let times = [self.work_queue.next_wake(), self.debounce.next_wake()];

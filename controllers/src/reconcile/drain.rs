@@ -27,14 +27,15 @@ use stoa_manifests::kinds::agent::DRAINED;
 
 use self::decision::{DrainBlocker, DrainDecision, decide, notice_at};
 use super::pending_evictions::PendingEvictions;
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, taints};
+use super::{
+    ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span, taints,
+};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
 use crate::evict::{EvictionCause, evicted_together};
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::time::UnixMillis;
-use crate::timer_queue::KeyedTimers;
 
 /// Retry interval for tasks that wait for a disruption budget or for other evictions.
 const RETRY_DELAY: Span = Span::from_secs(2);
@@ -43,7 +44,6 @@ const RETRY_DELAY: Span = Span::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct DrainReconciler {
     work_queue: WorkQueue<ObjectName>,
-    timers: KeyedTimers<ObjectName>,
     evictions: PendingEvictions,
 }
 
@@ -77,24 +77,21 @@ impl Reconciler for DrainReconciler {
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        while let Some(agent) = self.timers.pop_due(now) {
-            self.work_queue.mark(agent);
-        }
         let mut budgets = None;
         for name in self.work_queue.take_due(now) {
+            let _span = enter_span("drain", &name);
             let next_at = cluster.cache.agents.get(&name).and_then(|agent| {
                 let Some(transition) = transitions::next_transition(agent, now) else {
                     return self.evict_tasks(cluster.cache, agent, &mut budgets, &mut result, now);
                 };
                 result.writes.push(transition.write(agent, now));
                 result.records.extend(transition.event(agent));
-                self.work_queue.write_started(name.clone());
+                self.work_queue.hold(name.clone());
                 None
             });
-            self.timers.set(&name, next_at);
+            self.work_queue.set_timer(&name, next_at);
         }
-        let times = [self.work_queue.next_wake(), self.timers.next_wake()];
-        result.wake_at = times.into_iter().flatten().min();
+        result.wake_at = self.work_queue.next_wake();
         result
     }
 
@@ -166,7 +163,7 @@ impl DrainReconciler {
             result
                 .records
                 .extend(progress::drained_event(agent, &conditions));
-            self.work_queue.write_started(agent.name.clone());
+            self.work_queue.hold(agent.name.clone());
         }
         next_at.into_iter().flatten().min()
     }

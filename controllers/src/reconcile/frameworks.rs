@@ -31,12 +31,11 @@ use schedulers::SchedulerLeases;
 use servers::ServerLeases;
 
 use super::tasks::remove_agent_finalizer;
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{CachedFramework, CachedOffer, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
-use crate::time::UnixMillis;
-use crate::timer_queue::KeyedTimers;
+use crate::time::{KeyedTimers, UnixMillis};
 use crate::txn;
 
 /// If a timer fires more than this long after it was due, the leader's process or host is assumed
@@ -126,19 +125,21 @@ impl Reconciler for FrameworkReconciler {
             ..ReconcileResult::default()
         };
         for key in self.frameworks.take_due(now) {
+            let _span = enter_span("frameworks", &key);
             if let Some(write) = self.reconcile_framework(cache, &key, now) {
                 result.writes.push(write);
-                self.frameworks.write_started(key);
+                self.frameworks.hold(key);
             }
         }
         for key in self.tasks.take_due(now) {
+            let _span = enter_span("framework-tasks", &key);
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
             if let Some(operations) = self.cleanup_task(cache, task) {
                 let object = object_ref(&**task);
                 result.writes.push(ReconcileWrite { object, operations });
-                self.tasks.write_started(key);
+                self.tasks.hold(key);
             }
         }
         let times = [

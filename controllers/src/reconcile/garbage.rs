@@ -24,7 +24,7 @@ use stoa_manifests::duration::Span;
 
 use release::BlockedDeletionReports;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::{Effect, WriteOutcome, WriteRejection};
 use crate::event::Event;
 use crate::model::{
@@ -100,6 +100,7 @@ impl Reconciler for GarbageCollector {
         let mut objects = self.work_queue.take_due(now);
         while !objects.is_empty() {
             for object in objects {
+                let _span = enter_span("garbage-collector", &object.key);
                 let writes = self.reconcile_object(cluster.cache, &object, now);
                 self.send(writes, &mut result);
             }
@@ -136,7 +137,7 @@ impl Reconciler for GarbageCollector {
 impl GarbageCollector {
     fn send(&mut self, writes: Vec<ReconcileWrite>, result: &mut ReconcileResult) {
         for write in &writes {
-            self.work_queue.write_started(write.object.clone());
+            self.work_queue.hold(write.object.clone());
         }
         result.writes.extend(writes);
     }

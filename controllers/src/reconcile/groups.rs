@@ -18,7 +18,7 @@ use std::sync::Arc;
 use expectations::GroupExpectations;
 use stoa_manifests::duration::Span;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedGroup, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
@@ -40,7 +40,7 @@ impl Default for GroupReconciler {
     fn default() -> Self {
         Self {
             work_queue: WorkQueue::default(),
-            retries: WorkQueue::with_retry_delay(RETRY_DELAY),
+            retries: WorkQueue::with_retry_delay(RETRY_DELAY.as_duration()),
             expectations: BTreeMap::new(),
         }
     }
@@ -64,8 +64,9 @@ impl Reconciler for GroupReconciler {
             self.work_queue.mark(key);
         }
         for key in self.work_queue.take_due(now) {
+            let _span = enter_span("groups", &key);
             if self.reconcile_group(cluster.cache, &key, now, &mut result) {
-                self.work_queue.write_started(key);
+                self.work_queue.hold(key);
             }
         }
         let times = [self.work_queue.next_wake(), self.retries.next_wake()];

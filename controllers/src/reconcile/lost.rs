@@ -34,15 +34,14 @@ use hold::ReplacementDelay;
 pub(super) use hold::{is_withheld, withheld_condition};
 use rate_limit::ReplacementRateLimiter;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, enter_span};
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::event::Event;
 use crate::evict::{EvictionCause, evict};
 use crate::model::{CachedAgent, CachedTask, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::recovery::silent_after;
-use crate::time::UnixMillis;
-use crate::timer_queue::KeyedTimers;
+use crate::time::{KeyedTimers, UnixMillis};
 use crate::txn;
 
 /// Retry delay after a write, or when no decision was possible yet.
@@ -102,7 +101,7 @@ impl LostTaskReconciler {
         let times = times.chain(hold.and_then(|hold| hold.until(now)));
         if let Some(at) = times.min() {
             self.timers
-                .set_no_later_than(&agent.name, at.max(now + Span::from_ms(1)));
+                .set_no_later_than(agent.name.clone(), at.max(now + Span::from_ms(1)));
         }
         let mut writes = Vec::new();
         if hold.is_none() {
@@ -150,7 +149,8 @@ impl Reconciler for LostTaskReconciler {
             let name = &delta.latest().name;
             let silent = |agent: &&Arc<CachedAgent>| agent.phase == AgentPhase::Unreachable;
             if delta.new.as_ref().filter(silent).is_some() {
-                self.timers.set_no_later_than(name, UnixMillis::EPOCH);
+                self.timers
+                    .set_no_later_than(name.clone(), UnixMillis::EPOCH);
             } else {
                 self.timers.cancel(name);
                 self.slots.remove(name);
@@ -162,7 +162,8 @@ impl Reconciler for LostTaskReconciler {
             if task.state == TaskState::Unreachable
                 && let Some(agent) = &task.agent
             {
-                self.timers.set_no_later_than(agent, UnixMillis::EPOCH);
+                self.timers
+                    .set_no_later_than(agent.clone(), UnixMillis::EPOCH);
             }
         }
     }
@@ -192,13 +193,14 @@ impl Reconciler for LostTaskReconciler {
             .filter(|agent| agent.phase == AgentPhase::Unreachable)
         {
             self.timers
-                .set_no_later_than(&agent.name, UnixMillis::EPOCH);
+                .set_no_later_than(agent.name.clone(), UnixMillis::EPOCH);
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         while let Some(name) = self.timers.pop_due(now) {
+            let _span = enter_span("lost-tasks", &name);
             let agent = cluster.cache.agents.get(&name);
             if let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Unreachable) {
                 self.reconcile_agent(cluster.cache, agent, &mut result, now);
@@ -212,7 +214,7 @@ impl Reconciler for LostTaskReconciler {
     /// have become outdated during the write. The check is delayed so that the cache can catch up.
     fn on_write_result(&mut self, about: &ObjectRef, _outcome: &WriteOutcome, now: UnixMillis) {
         if let Some(agent) = self.in_flight.remove(about) {
-            self.timers.set_no_later_than(&agent, now + RETRY_DELAY);
+            self.timers.set_no_later_than(agent, now + RETRY_DELAY);
         }
     }
 }

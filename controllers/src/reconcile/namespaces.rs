@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use stoa_manifests::duration::Span;
 
 use super::garbage::FORBIDDEN_DELAY;
-use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue, enter_span};
 use crate::effect::{Effect, WriteOutcome};
 use crate::event::Event;
 use crate::model::{NamespaceContents, ObjectKey, ObjectRef};
@@ -28,7 +28,7 @@ pub(super) struct NamespaceReconciler {
 impl Default for NamespaceReconciler {
     fn default() -> Self {
         Self {
-            work_queue: WorkQueue::with_retry_delay(RETRY_DELAY),
+            work_queue: WorkQueue::with_retry_delay(RETRY_DELAY.as_duration()),
             purge_results: BTreeMap::new(),
         }
     }
@@ -68,11 +68,12 @@ impl Reconciler for NamespaceReconciler {
             result.writes.extend(write);
         }
         for key in self.work_queue.take_due(now) {
+            let _span = enter_span("namespaces", &key.name);
             if namespaces.get(&key).is_some_and(|n| n.meta.deleting) {
                 result
                     .effects
                     .push(Effect::PurgeNamespace(key.name.to_string()));
-                self.work_queue.write_started(key);
+                self.work_queue.hold(key);
             }
         }
         result.wake_at = self.work_queue.next_wake();

@@ -22,6 +22,7 @@ mod expiry;
 mod headroom;
 
 mod report;
+mod status;
 
 mod agent_fit;
 
@@ -40,10 +41,12 @@ use self::pass_scope::PassScope;
 use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
-use crate::effect::WriteOutcome;
+use crate::effect::{EventRecord, WriteOutcome};
 use crate::evict::{EvictionCause, evicted_together, restarts_elsewhere};
 use crate::ledger::{Booking, Ledger};
-use crate::model::{BOOKING_LEAD, CachedReservation, CachedTask, ObjectKey, ObjectName, ObjectRef};
+use crate::model::{
+    BOOKING_LEAD, CachedReservation, CachedTask, ObjectKey, ObjectKeyExt, ObjectName, ObjectRef,
+};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::time::UnixMillis;
 
@@ -163,10 +166,7 @@ impl Reconciler for ReservationReconciler {
             if result.writes.is_empty() {
                 self.scope.clear();
             }
-            result
-                .writes
-                .iter()
-                .for_each(|_| self.work_queue.write_started(()));
+            result.writes.iter().for_each(|_| self.work_queue.hold(()));
             if let Some((reservation, status)) = changed.filter(|(_, status)| status.is_ahead()) {
                 self.assume(cluster.ledger, reservation, &status);
             }
@@ -372,7 +372,7 @@ fn reconcile_all<'a>(
         .copied()
         .filter(|reservation| choice::holds_too_much(cluster, reservation, now));
     if let Some(reservation) = excessive.max_by_key(|reservation| reservation.meta.version) {
-        let status = choice::compute_status(cluster, reservation, now);
+        let status = status::compute_status(cluster, reservation, now);
         if status.agents != reservation.status.agents
             || status.planned != reservation.status.planned
         {
@@ -392,7 +392,7 @@ fn reconcile_all<'a>(
             result.records.push(record);
             continue;
         }
-        let status = choice::compute_status(cluster, reservation, now);
+        let status = status::compute_status(cluster, reservation, now);
         if status == reservation.status {
             continue;
         }
@@ -408,6 +408,25 @@ fn reconcile_all<'a>(
         }
     }
     None
+}
+
+/// Builds an Event about the reservation.
+fn reservation_event(
+    reservation: &CachedReservation,
+    warning: bool,
+    reason: &'static str,
+    message: String,
+) -> EventRecord {
+    EventRecord {
+        kind: "Reservation",
+        namespace: reservation.key.namespace.to_string(),
+        name: reservation.key.name.to_string(),
+        uid: reservation.meta.uid.clone(),
+        framework: None,
+        warning,
+        reason,
+        message,
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use stoa_manifests::kinds::AgentPhase;
 use stoa_manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
 
 use super::lost::{is_withheld, unreachable_message};
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{AGENT_FINALIZER, CachedAgent, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
@@ -44,7 +44,7 @@ impl Default for StrandedTaskReconciler {
     fn default() -> Self {
         Self {
             work_queue: WorkQueue::default(),
-            reported: WorkQueue::with_retry_delay(RETURN_GRACE),
+            reported: WorkQueue::with_retry_delay(RETURN_GRACE.as_duration()),
         }
     }
 }
@@ -120,12 +120,13 @@ impl Reconciler for StrandedTaskReconciler {
             self.work_queue.mark(key);
         }
         for key in self.work_queue.take_due(now) {
+            let _span = enter_span("stranded-tasks", &key);
             let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
             if let Some(write) = task_write(cluster.cache, task, now) {
                 result.writes.push(write);
-                self.work_queue.write_started(key);
+                self.work_queue.hold(key);
             }
         }
         let times = [self.work_queue.next_wake(), self.reported.next_wake()];

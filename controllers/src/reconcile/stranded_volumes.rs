@@ -5,7 +5,7 @@ use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::{AgentPhase, VolumePhase, VolumeStatus};
 use stoa_manifests::storage::import::AGENT_DELETED;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedVolume, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
@@ -39,12 +39,13 @@ impl Reconciler for StrandedVolumeReconciler {
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         for key in self.queue.take_due(now) {
+            let _span = enter_span("stranded-volumes", &key);
             if let Some(volume) = cluster.cache.volumes.get(&key)
                 && let Some(status) = changed_status(cluster.cache, volume, now)
             {
                 let write = ReconcileWrite::status_if_unchanged(&**volume, &status);
                 result.writes.push(write);
-                self.queue.write_started(key);
+                self.queue.hold(key);
             }
         }
         result.wake_at = self.queue.next_wake();

@@ -5,7 +5,7 @@ use serde_json::json;
 use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::kinds::agent::SOME_STARTS_FAILING;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
@@ -42,6 +42,7 @@ impl Reconciler for SuspectAgentReconciler {
 
         let mut result = ReconcileResult::default();
         for name in self.work_queue.take_due(now) {
+            let _span = enter_span("suspect-agents", &name);
             let Some(agent) = cluster.cache.agents.get(&name) else {
                 continue;
             };
@@ -51,7 +52,7 @@ impl Reconciler for SuspectAgentReconciler {
             }
             if let Some(write) = condition_write(cluster.cache, agent, now) {
                 result.writes.push(write);
-                self.work_queue.write_started(name);
+                self.work_queue.hold(name);
             }
         }
         result.wake_at = self.work_queue.next_wake();

@@ -9,12 +9,11 @@ use stoa_manifests::lifecycle::TaskState;
 
 use super::dependencies::work::{Work, WorkKey};
 use super::frameworks::{framework_has_ended, is_acknowledged};
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::time::{PausedDeadlines, UnixMillis};
-use crate::timer_queue::KeyedTimers;
 use crate::txn;
 
 /// The shortest lifetime. Whoever has just started a short task needs a moment to read its result and log.
@@ -26,7 +25,6 @@ const RECHECK_INTERVAL: Span = Span::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct TaskExpiryReconciler {
     work_queue: WorkQueue<ObjectKey>,
-    timers: KeyedTimers<ObjectKey>,
     /// The frameworks whose default has changed.
     changed_frameworks: BTreeSet<ObjectKey>,
     /// The dependants of each parent, and the members of each group, that have not ended.
@@ -58,10 +56,10 @@ impl Reconciler for TaskExpiryReconciler {
         }
 
         if let Some(Work::Task(task)) = old {
-            self.timers.cancel(&task.key);
+            self.work_queue.set_timer(&task.key, None);
         }
         if let Some(Work::Task(task)) = new {
-            self.timers.set(&task.key, expiry(cache, task));
+            self.work_queue.set_timer(&task.key, expiry(cache, task));
         }
     }
 
@@ -74,15 +72,13 @@ impl Reconciler for TaskExpiryReconciler {
                 .iter()
                 .filter(|task| changed.contains(&task.framework))
             {
-                self.timers.set(&task.key, expiry(cache, task));
+                self.work_queue.set_timer(&task.key, expiry(cache, task));
             }
-        }
-        while let Some(key) = self.timers.pop_due(now) {
-            self.work_queue.mark(key);
         }
 
         let mut result = ReconcileResult::default();
         for key in self.work_queue.take_due(now) {
+            let _span = enter_span("task-expiry", &key);
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
@@ -92,11 +88,12 @@ impl Reconciler for TaskExpiryReconciler {
             // The outage may shrink when the clock is corrected, but that starts the controllers again.
             let due = cache.recovery.expiry(end);
             if now < due {
-                self.timers.set(&key, Some(due));
+                self.work_queue.set_timer(&key, Some(due));
                 continue;
             }
             if self.is_needed(cache, task) {
-                self.timers.set(&key, Some(now + RECHECK_INTERVAL));
+                self.work_queue
+                    .set_timer(&key, Some(now + RECHECK_INTERVAL));
                 continue;
             }
             // With the version as a precondition, a rerun or a longer lifetime wins.
@@ -105,10 +102,9 @@ impl Reconciler for TaskExpiryReconciler {
                 object: object_ref(&**task),
                 operations: vec![delete],
             });
-            self.work_queue.write_started(key);
+            self.work_queue.hold(key);
         }
-        let times = [self.timers.next_wake(), self.work_queue.next_wake()];
-        result.wake_at = times.into_iter().flatten().min();
+        result.wake_at = self.work_queue.next_wake();
         result
     }
 

@@ -10,7 +10,7 @@ mod retry;
 
 pub(super) use finalize::remove_agent_finalizer;
 
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, enter_span};
 use crate::effect::WriteOutcome;
 use crate::model::{ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
@@ -39,6 +39,7 @@ impl Reconciler for TaskReconciler {
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now: UnixMillis) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         for key in self.work_queue.take_due(now) {
+            let _span = enter_span("tasks", &key);
             let Some(task) = cluster.cache.tasks.get(&key) else {
                 continue;
             };
@@ -50,7 +51,7 @@ impl Reconciler for TaskReconciler {
             if let Some(operations) = needs {
                 let object = object_ref(&**task);
                 result.writes.push(ReconcileWrite { object, operations });
-                self.work_queue.write_started(key);
+                self.work_queue.hold(key);
             } else if let Some(at) = avoidance::end_of(task) {
                 self.work_queue.mark_at(key, at);
             }

@@ -8,7 +8,9 @@ use stoa_manifests::resources::Resources;
 use super::runs::{ExpectedRun, ExpectedRuns, StartEstimate};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{CachedPool, ObjectKey, ObjectName, ReservationHold, TaskShape, sum_scalars};
+use crate::model::{
+    CachedPool, ObjectKey, ObjectKeyExt, ObjectName, ReservationHold, TaskShape, sum_scalars,
+};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, GangTopology, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,

@@ -16,8 +16,7 @@ use super::entry::{OfferState, TrackedOffer};
 use crate::ledger::ChargeTarget;
 use crate::model::InternedMap;
 use crate::model::{ObjectKey, ObjectName};
-use crate::time::UnixMillis;
-use crate::timer_queue::TimerQueue;
+use crate::time::{TimerQueue, UnixMillis};
 
 /// All unsettled offers, indexed by agent, framework and launched task.
 #[derive(Debug, Default)]

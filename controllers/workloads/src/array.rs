@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use stoa_client::kind_cache::ObjectDelta;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::{IndexParent, JOB_NAME_LABEL, JOB_UID_LABEL, is_array};
@@ -37,8 +38,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
 use crate::job::{awaits_parents, is_finished};
-use crate::kind_store::ObjectVersions;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 use census::TaskCensus;
 pub(crate) use orphans::OrphanedPilotController;
@@ -53,9 +53,9 @@ const NAME: &str = "array-controller";
 pub(crate) struct ArrayController {
     census: TaskCensus,
     /// The arrays that have not finished, or still have pilots.
-    live: BTreeMap<NamespacedName, LiveArray>,
+    live: BTreeMap<ObjectKey, LiveArray>,
     /// The arrays that name each one in `stoa.dev/after-each`.
-    children: BTreeMap<NamespacedName, BTreeSet<NamespacedName>>,
+    children: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
 }
 
 /// What the controller keeps between two plans of an array. A new leader does without it.
@@ -78,7 +78,7 @@ impl WorkloadController for ArrayController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::EndpointTask(task) = change {
             self.census.on_task(task);
@@ -100,9 +100,13 @@ impl WorkloadController for ArrayController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         self.census.set_creating(key, 0);
-        let job = context.cache.jobs.get(key).filter(|job| self.has_work(job));
+        let job = context
+            .cache
+            .jobs
+            .object(key)
+            .filter(|job| self.has_work(job));
         let Some((job, spec)) = job.and_then(|job| Some((job, job.spec.as_ref()?))) else {
             self.live.remove(key);
             self.census.set_demand(key, None);
@@ -144,7 +148,7 @@ impl ArrayController {
         !is_finished(job) || self.census.pilots(job.uid()).next().is_some()
     }
 
-    fn on_job(&mut self, change: &ObjectVersions<Job>) -> Option<NamespacedName> {
+    fn on_job(&mut self, change: &ObjectDelta<Job>) -> Option<ObjectKey> {
         if !is_array(change.latest()) {
             return None;
         }
@@ -162,7 +166,7 @@ impl ArrayController {
         Some(key)
     }
 
-    fn link_to_parents(&mut self, change: &ObjectVersions<Job>) {
+    fn link_to_parents(&mut self, change: &ObjectDelta<Job>) {
         let key = change.latest().key();
         let parents = |job: &Job| {
             let all = IndexParent::all_of(&job.metadata).into_iter();
@@ -181,7 +185,7 @@ impl ArrayController {
         }
     }
 
-    fn queue_children(&mut self, change: &ObjectVersions<Job>, queue: &mut Vec<NamespacedName>) {
+    fn queue_children(&mut self, change: &ObjectDelta<Job>, queue: &mut Vec<ObjectKey>) {
         let Some(children) = self.children.get(&change.latest().key()) else {
             return;
         };
@@ -195,8 +199,8 @@ impl ArrayController {
         }
     }
 
-    fn on_head(&mut self, change: &ObjectVersions<RunHistory>) -> Option<NamespacedName> {
-        let head = change.latest();
+    fn on_head(&mut self, change: &ObjectDelta<RunHistory>) -> Option<ObjectKey> {
+        let head = &**change.latest();
         let key = head.key().sibling(head.label(JOB_NAME_LABEL)?);
         let live = self.live.get_mut(&key)?;
         // The head of an earlier Job of this name may outlast it.
@@ -208,9 +212,9 @@ impl ArrayController {
         Some(key)
     }
 
-    fn on_task(&mut self, change: &ObjectVersions<EndpointTask>) -> Option<NamespacedName> {
+    fn on_task(&mut self, change: &ObjectDelta<EndpointTask>) -> Option<ObjectKey> {
         let task = change.latest();
-        let key = NamespacedName::new(task.namespace(), &task.pilot.as_ref()?.spec.job);
+        let key = ObjectKey::new(task.namespace(), &task.pilot.as_ref()?.spec.job);
         if let Some(live) = self.live.get_mut(&key) {
             live.pacing.on_pilot(change);
         }

@@ -11,19 +11,19 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 use stoa_client::index::{IndexTerm, RelationIndex, SelectorIndex};
+use stoa_client::kind_cache::ObjectDelta;
 use stoa_manifests::selector::matches_labels;
 use stoa_manifests::wire::DESIRED_REPLICAS;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
-use crate::kind_store::ObjectVersions;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// Reconciles the annotation of the budget with the key's name.
 #[derive(Debug, Default)]
 pub(crate) struct BudgetScaleController {
-    budgets: SelectorIndex<NamespacedName>,
+    budgets: SelectorIndex<ObjectKey>,
     /// The workloads by the labels of their templates. The key is `KIND/NAME`.
     workloads: RelationIndex<String, Arc<WantedPods>>,
 }
@@ -44,7 +44,7 @@ impl WorkloadController for BudgetScaleController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::Deployment(owner) = change {
             self.observe_workload(owner, queue, |deployment| {
@@ -79,9 +79,9 @@ impl WorkloadController for BudgetScaleController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        if let Some(budget) = context.cache.budgets.get(key) {
+        if let Some(budget) = context.cache.budgets.object(key) {
             let wanted = self.desired_replicas(budget);
             let wanted = (wanted > 0).then(|| wanted.to_string());
             if budget.annotation(DESIRED_REPLICAS) != wanted.as_deref() {
@@ -99,8 +99,8 @@ impl BudgetScaleController {
     /// Indexes a workload, and queues the budgets that select its old or its new template.
     fn observe_workload<K: ApiObject>(
         &mut self,
-        change: &ObjectVersions<K>,
-        queue: &mut Vec<NamespacedName>,
+        change: &ObjectDelta<K>,
+        queue: &mut Vec<ObjectKey>,
         wanted: impl Fn(&K) -> Option<WantedPods>,
     ) {
         let old = change.old.as_deref().and_then(&wanted);

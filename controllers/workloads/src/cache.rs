@@ -19,6 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 use stoa_client::ListWatchUpdate;
+use stoa_client::kind_cache::{KindCache, ObjectDelta};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::ingress_parameters::IngressParameters;
 use stoa_manifests::kinds::peer_set::PeerSet;
@@ -28,8 +29,7 @@ use stoa_manifests::kinds::{Agent, AgentGroup, Framework, ResourcePool};
 
 use crate::cached_pod::{CachedPod as Pod, SharedPodParts};
 use crate::endpoint_task::EndpointTask;
-use crate::kind_store::{KindStore, ObjectVersions};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey, parse_revision};
 
 /// A kind that the controllers watch.
 #[derive(Debug)]
@@ -64,13 +64,13 @@ macro_rules! watched_kinds {
         /// The cached objects. They have few `managedFields`, and claims have only their metadata.
         #[derive(Debug, Default)]
         pub(crate) struct WorkloadCache {
-            $(pub $field: KindStore<$kind>,)*
+            $(pub $field: KindCache<$kind>,)*
         }
 
         /// A change that the cache already shows.
         #[derive(Debug)]
         pub(crate) enum ObjectChange {
-            $($kind(ObjectVersions<$kind>),)*
+            $($kind(ObjectDelta<$kind>),)*
         }
 
         #[derive(Debug)]
@@ -106,7 +106,7 @@ macro_rules! watched_kinds {
             ) -> Vec<ObjectChange> {
                 match (plural, update) {
                     $((_, ListWatchUpdate::Item(CachedObject(TypedObject::$kind(object)))) => {
-                        self.$field.put(object).into_iter().map(ObjectChange::$kind).collect()
+                        put(&mut self.$field, object).into_iter().map(ObjectChange::$kind).collect()
                     }
                     (_, ListWatchUpdate::Deleted(CachedObject(TypedObject::$kind(object)))) => {
                         let removal = self.$field.remove(&object.key());
@@ -116,16 +116,16 @@ macro_rules! watched_kinds {
                         self.$field.start_list();
                         Vec::new()
                     }
-                    ($plural, ListWatchUpdate::Synced(_)) => {
-                        self.$field.finish_list().into_iter().map(ObjectChange::$kind).collect()
+                    ($plural, ListWatchUpdate::Synced(version)) => {
+                        self.$field.finish_list(parse_revision(Some(&version))).into_iter().map(ObjectChange::$kind).collect()
                     })*
                     (_, ListWatchUpdate::Reset | ListWatchUpdate::Synced(_)) => Vec::new(),
                 }
             }
 
-            pub(crate) fn metadata(&self, plural: &str, key: &NamespacedName) -> Option<&ObjectMeta> {
+            pub(crate) fn metadata(&self, plural: &str, key: &ObjectKey) -> Option<&ObjectMeta> {
                 match plural {
-                    $($plural => self.$field.get(key).map(Resource::meta),)*
+                    $($plural => self.$field.object(key).map(Resource::meta),)*
                     _ => None,
                 }
             }
@@ -166,18 +166,36 @@ watched_kinds! {
 }
 
 impl WorkloadCache {
+    /// Whether the namespace is being deleted. The server then refuses to create anything in it.
+    pub(crate) fn is_namespace_terminating(&self, name: &str) -> bool {
+        let namespace = self.namespaces.object(&ObjectKey::new("", name));
+        namespace.is_some_and(ApiObject::is_terminating)
+    }
+
     /// Returns the pool of a framework, and then its ancestors.
-    pub(crate) fn pools_of(
-        &self,
-        framework: &NamespacedName,
-    ) -> impl Iterator<Item = &ResourcePool> {
+    pub(crate) fn pools_of(&self, framework: &ObjectKey) -> impl Iterator<Item = &ResourcePool> {
         let own = self
             .frameworks
-            .get(framework)
+            .object(framework)
             .map(|framework| &*framework.spec.pool);
         std::iter::successors(own, |pool| Some(pool.rsplit_once('.')?.0))
-            .filter_map(|pool| self.pools.get(&NamespacedName::new("", pool)))
+            .filter_map(|pool| self.pools.object(&ObjectKey::new("", pool)))
     }
+}
+
+/// Stores an object. One that replaces another uid is a removal and an addition, so both versions of
+/// a delta have the same uid.
+fn put<K: ApiObject>(cache: &mut KindCache<K>, object: Arc<K>) -> Vec<ObjectDelta<K>> {
+    let key = object.key();
+    let mut deltas = Vec::new();
+    if cache
+        .object(&key)
+        .is_some_and(|old| old.uid() != object.uid())
+    {
+        deltas.extend(cache.remove(&key));
+    }
+    deltas.extend(cache.upsert(object));
+    deltas
 }
 
 /// An object of one of [`WATCHED_KINDS`].

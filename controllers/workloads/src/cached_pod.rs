@@ -9,9 +9,10 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use kube::Resource;
 use kube::core::ObjectMeta;
 use serde::de::Error as _;
+use stoa_client::kind_cache::{CacheObject, controller_uid};
 use stoa_manifests::codec::{self, JsonFields};
 
-use crate::object::ApiObject;
+use crate::object::ObjectKey;
 
 /// The size of the texts at which [`DecodedTexts`] starts again. It is that of a few hundred templates.
 const TEXT_BYTES_MAX: usize = 512 << 10;
@@ -161,9 +162,19 @@ fn split(json: &str) -> serde_json::Result<Vec<(&str, &str)>> {
     })
 }
 
-impl ApiObject for CachedPod {
-    fn labels(&self) -> &BTreeMap<String, String> {
-        &self.labels
+impl CacheObject for CachedPod {
+    type Key = ObjectKey;
+
+    fn cache_key(&self) -> ObjectKey {
+        ObjectKey::from_metadata(&self.metadata)
+    }
+
+    fn controller_uid(&self) -> Option<&str> {
+        controller_uid(&self.metadata)
+    }
+
+    fn cached_labels(&self) -> Option<&BTreeMap<String, String>> {
+        Some(&self.labels)
     }
 }
 
@@ -201,6 +212,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::object::ApiObject;
 
     #[test]
     fn pods_share_equal_labels() {

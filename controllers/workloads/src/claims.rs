@@ -2,20 +2,20 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use stoa_client::kind_cache::ObjectDelta;
 
-use crate::kind_store::ObjectVersions;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 
 /// Returns a new claim with the metadata and the spec of a template.
 pub(crate) fn from_template(
-    key: NamespacedName,
+    key: ObjectKey,
     metadata: ObjectMeta,
     spec: Option<PersistentVolumeClaimSpec>,
 ) -> PersistentVolumeClaim {
     PersistentVolumeClaim {
         metadata: ObjectMeta {
-            name: Some(key.name),
-            namespace: Some(key.namespace),
+            name: Some(key.name.into()),
+            namespace: Some(key.namespace.into()),
             labels: metadata.labels,
             annotations: metadata.annotations,
             finalizers: metadata.finalizers,
@@ -29,10 +29,10 @@ pub(crate) fn from_template(
 
 /// Returns the claim, if a controller must look at this change. Binding and resizing do not matter.
 pub(crate) fn changed(
-    change: &ObjectVersions<PersistentVolumeClaim>,
+    change: &ObjectDelta<PersistentVolumeClaim>,
 ) -> Option<&PersistentVolumeClaim> {
     let differs = change.differs(|claim| (claim.is_terminating(), owners(claim)));
-    differs.then(|| change.latest())
+    differs.then(|| &**change.latest())
 }
 
 pub(crate) fn owners(claim: &PersistentVolumeClaim) -> &[OwnerReference] {

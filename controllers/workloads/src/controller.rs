@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use stoa_manifests::bundle::TransactionVerb;
 
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::object::NamespacedName;
+use crate::object::ObjectKey;
 use crate::plan::WritePlan;
 use crate::recovery::RecoveryView;
 
@@ -45,15 +45,10 @@ pub(crate) trait WorkloadController: Debug + Send {
     }
 
     /// Queues the keys that a change affects. It runs for every change, so it must be quick.
-    fn observe(
-        &mut self,
-        change: &ObjectChange,
-        cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
-    );
+    fn observe(&mut self, change: &ObjectChange, cache: &WorkloadCache, queue: &mut Vec<ObjectKey>);
 
     /// Compares the desired state of one key with the cache. The object may no longer exist.
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan;
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan;
 }
 
 /// The inputs of one reconciliation.

@@ -10,10 +10,11 @@ use stoa_client::{FailureStatus, ListWatchUpdate};
 use stoa_manifests::bundle::{Transaction, TransactionGuard};
 use stoa_manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryStatus};
 use stoa_manifests::workload::is_array;
+use tracing::debug_span;
 
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
-use crate::object::{NamespacedName, parse_revision};
+use crate::object::{ObjectKey, parse_revision};
 use crate::plan::WritePlan;
 use crate::recorder::WorkloadRecorder;
 use crate::recovery::{RecoveryFreshness, RecoveryView};
@@ -215,8 +216,8 @@ impl WorkloadCore {
     }
 
     fn recovery(&self) -> Option<&RecoveryStatus> {
-        let key = NamespacedName::new("", RECOVERY_STATE_NAME);
-        self.cache.recovery_states.get(&key)?.status.as_ref()
+        let key = ObjectKey::new("", RECOVERY_STATE_NAME);
+        self.cache.recovery_states.object(&key)?.status.as_ref()
     }
 
     fn awaits_inventories(&self) -> bool {
@@ -352,6 +353,8 @@ impl WorkloadCore {
             random: &self.random,
         };
         let controller = &mut self.controllers[key.0];
+        let _span =
+            debug_span!("reconcile", controller = controller.name(), object = %key.1).entered();
         let mut plan = if self.has_seen_restore && key.0 < self.owner_count {
             WritePlan::default()
         } else {
@@ -359,6 +362,9 @@ impl WorkloadCore {
         };
         if let Some(state) = context.recovery.relied_on() {
             plan.require(state);
+        }
+        if self.cache.is_namespace_terminating(&key.1.namespace) {
+            plan.events.clear();
         }
         if context.recovery.has_held() {
             self.held.insert(key.clone());
@@ -369,6 +375,7 @@ impl WorkloadCore {
             self.recorder.record(controller.name(), plan.events, now);
             return None;
         }
+        tracing::debug!(operations = plan.operations.len(), "transaction planned");
         self.last_id += 1;
         let sent = SentPlan {
             key,

@@ -17,7 +17,7 @@ use stoa_manifests::workload::{SCHEDULED_KEY, scheduled_job};
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::job::{after_seconds, final_condition, is_finished};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// More missed runs than this get Kubernetes' reason `TooManyMissedTimes`.
@@ -34,12 +34,7 @@ impl WorkloadController for CronJobController {
         "cronjob-controller"
     }
 
-    fn observe(
-        &mut self,
-        change: &ObjectChange,
-        _: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
-    ) {
+    fn observe(&mut self, change: &ObjectChange, _: &WorkloadCache, queue: &mut Vec<ObjectKey>) {
         if let ObjectChange::CronJob(cron_job) = change {
             queue.push(cron_job.latest().key());
         } else if let ObjectChange::Job(job) = change
@@ -49,8 +44,8 @@ impl WorkloadController for CronJobController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let Some(cron_job) = context.cache.cron_jobs.get(key) else {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let Some(cron_job) = context.cache.cron_jobs.object(key) else {
             return WritePlan::default();
         };
         let jobs = &context.cache.jobs;
@@ -229,7 +224,7 @@ impl<'a> CronJobSync<'a> {
 
     fn start(&mut self, job: &Job) {
         let name = job.name();
-        if self.context.cache.jobs.get(&job.key()).is_some() {
+        if self.context.cache.jobs.object(&job.key()).is_some() {
             let message = format!("Not starting job {name}, because a job has that name");
             return self.warn("JobAlreadyExists", message);
         }

@@ -16,7 +16,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::pods;
@@ -35,7 +35,7 @@ const REPLACEMENT_DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
 #[derive(Debug, Default)]
 pub(crate) struct DaemonSetController {
     selectors: OwnerSelectors<DaemonSet>,
-    backoffs: BTreeMap<NamespacedName, ReplacementBackoff>,
+    backoffs: BTreeMap<ObjectKey, ReplacementBackoff>,
 }
 
 /// One reconciliation.
@@ -59,7 +59,7 @@ impl WorkloadController for DaemonSetController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::DaemonSet(set) = change {
             self.selectors.update(set, selector);
@@ -77,12 +77,12 @@ impl WorkloadController for DaemonSetController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let Some(
             set @ DaemonSet {
                 spec: Some(spec), ..
             },
-        ) = context.cache.daemon_sets.get(key)
+        ) = context.cache.daemon_sets.object(key)
         else {
             self.backoffs.remove(key);
             return WritePlan::default();

@@ -20,7 +20,7 @@ use stoa_manifests::workload::{HASH_LABEL, replica_set};
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, TemplateName};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::replicas::{self, nonzero};
@@ -57,7 +57,7 @@ impl WorkloadController for DeploymentController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::Deployment(deployment) = change {
             self.selectors.update(deployment, selector);
@@ -67,12 +67,12 @@ impl WorkloadController for DeploymentController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let Some(
             deployment @ Deployment {
                 spec: Some(spec), ..
             },
-        ) = context.cache.deployments.get(key)
+        ) = context.cache.deployments.object(key)
         else {
             return WritePlan::default();
         };

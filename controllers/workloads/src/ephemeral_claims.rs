@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 use crate::{claims, pods};
 
@@ -24,7 +24,7 @@ impl WorkloadController for EphemeralClaimController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         let needs_claims = |pod: &&CachedPod| templates(pod).next().is_some();
         if let ObjectChange::Pod(pod) = change
@@ -35,20 +35,20 @@ impl WorkloadController for EphemeralClaimController {
             && let Some(claim) = claims::changed(claim)
         {
             let keys = claims::splits(claim.name()).map(|(pod, _)| claim.key().sibling(pod));
-            let found = keys.filter_map(|key| cache.pods.get(&key));
+            let found = keys.filter_map(|key| cache.pods.object(&key));
             queue.extend(found.filter(needs_claims).map(ApiObject::key));
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        let Some(pod) = context.cache.pods.get(key) else {
+        let Some(pod) = context.cache.pods.object(key) else {
             return plan;
         };
         for (volume, template) in templates(pod) {
             let name = format!("{}-{volume}", pod.name());
             let key = key.sibling(&name);
-            let problem = match (context.cache.claims.get(&key), context.failure) {
+            let problem = match (context.cache.claims.object(&key), context.failure) {
                 (Some(claim), _) => {
                     // The claim of an earlier Pod of this name is about to be collected.
                     let is_foreign = claim.controller_key::<CachedPod>() != Some(pod.key());

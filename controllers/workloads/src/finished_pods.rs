@@ -9,7 +9,7 @@ use stoa_manifests::wire::KEEP_ROWS;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 use crate::pods;
 
@@ -65,7 +65,7 @@ impl WorkloadController for FinishedPodCollector {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         let ObjectChange::Pod(pod) = change else {
             return;
@@ -80,21 +80,24 @@ impl WorkloadController for FinishedPodCollector {
         };
 
         let key = latest.key().sibling("");
-        let finished = self.namespaces.entry(key.namespace.clone()).or_default();
+        let finished = self
+            .namespaces
+            .entry(key.namespace.to_string())
+            .or_default();
         if let Some(old) = &old {
             finished.pods.remove(old);
         }
         finished.pods.extend(new);
         if finished.pods.is_empty() {
-            self.namespaces.remove(&key.namespace);
+            self.namespaces.remove(&*key.namespace);
         } else if finished.pods.len() > FINISHED_MAX {
             queue.push(key);
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        let Some(finished) = self.namespaces.get_mut(&key.namespace) else {
+        let Some(finished) = self.namespaces.get_mut(&*key.namespace) else {
             return plan;
         };
         // The server refuses until all servers know rows. The key is reconciled again after the backoff.
@@ -111,7 +114,7 @@ impl WorkloadController for FinishedPodCollector {
 
         finished.next_batch_at = (excess > 0).then(|| context.now + BATCH_INTERVAL);
         for first in finished.pods.iter().take(excess.min(BATCH_MAX)) {
-            if let Some(pod) = context.cache.pods.get(&key.sibling(&first.name)) {
+            if let Some(pod) = context.cache.pods.object(&key.sibling(&first.name)) {
                 let options = json!({ "propagationPolicy": "Background", KEEP_ROWS: true });
                 plan.delete_with(pod, options);
             }
@@ -150,7 +153,7 @@ mod tests {
         let deleted: Vec<_> = plan.operations.iter().map(|it| &it.target.name).collect();
         assert_eq!(deleted, ["z-oldest"]);
         assert_eq!(plan.operations[0].body[KEEP_ROWS], true);
-        let other = NamespacedName::new("other", "");
+        let other = ObjectKey::new("other", "");
         assert!(fixture.reconcile_key(&other).is_empty());
 
         fixture.remove("pods", "z-oldest");

@@ -9,7 +9,7 @@ use stoa_client::ListWatchUpdate;
 
 use crate::cache::{CachedObject, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController, WriteFailure};
-use crate::object::NamespacedName;
+use crate::object::ObjectKey;
 use crate::plan::WritePlan;
 use crate::recovery::RecoveryView;
 use crate::replicas::pending_limit::PENDING_MAX;
@@ -110,15 +110,16 @@ impl<C: WorkloadController> ControllerFixture<C> {
         for change in self.cache.apply(plural, update) {
             self.controller.observe(&change, &self.cache, &mut queue);
         }
-        self.queued.extend(queue.into_iter().map(|key| key.name));
+        self.queued
+            .extend(queue.into_iter().map(|key| key.name.to_string()));
     }
 
     /// Reconciles a name in the namespace `default`. The plan is not applied to the cache.
     pub(crate) fn reconcile(&mut self, name: &str) -> WritePlan {
-        self.reconcile_key(&NamespacedName::new("default", name))
+        self.reconcile_key(&ObjectKey::new("default", name))
     }
 
-    pub(crate) fn reconcile_key(&mut self, key: &NamespacedName) -> WritePlan {
+    pub(crate) fn reconcile_key(&mut self, key: &ObjectKey) -> WritePlan {
         let context = SyncContext {
             cache: &self.cache,
             now: self.now,

@@ -5,10 +5,10 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::json;
+use stoa_client::kind_cache::KindCache;
 use stoa_manifests::codec;
 
 use crate::controller::{BATCH_MAX, SyncContext, short_hash};
-use crate::kind_store::KindStore;
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 use crate::replicas;
@@ -55,13 +55,13 @@ impl TemplateName {
         owner: &impl ApiObject,
         prefix_max: usize,
         (template, mut collision_count): (&PodTemplateSpec, i32),
-        store: &KindStore<K>,
+        store: &KindCache<K>,
     ) -> Self {
         let prefix = owner.name().get(..prefix_max).unwrap_or(owner.name());
         loop {
             let hash = short_hash(format!("{collision_count}{}", json!(template)).as_bytes());
             let name = format!("{}-{hash}", prefix.trim_end_matches('.'));
-            if store.get(&owner.key().sibling(&name)).is_none() {
+            if store.object(&owner.key().sibling(&name)).is_none() {
                 return Self {
                     name,
                     hash,

@@ -29,7 +29,7 @@ use stoa_manifests::workload::JobCancellation;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::ownership::{OwnerSelectors, claim_among};
 use crate::plan::WritePlan;
 use running::RunningJob;
@@ -41,7 +41,7 @@ const MANAGER: &str = "kubernetes.io/job-controller";
 #[derive(Debug, Default)]
 pub(crate) struct JobController {
     selectors: OwnerSelectors<Job>,
-    running: BTreeMap<NamespacedName, RunningJob>,
+    running: BTreeMap<ObjectKey, RunningJob>,
 }
 
 impl WorkloadController for JobController {
@@ -53,7 +53,7 @@ impl WorkloadController for JobController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::Job(job) = change {
             self.selectors.update(job, selector);
@@ -71,8 +71,8 @@ impl WorkloadController for JobController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let job = context.cache.jobs.get(key);
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let job = context.cache.jobs.object(key);
         let Some((job, spec)) = job.and_then(|job| Some((job, job.spec.as_ref()?))) else {
             return WritePlan::default();
         };

@@ -16,8 +16,6 @@
 
 mod object;
 
-mod kind_store;
-
 mod endpoint_task;
 
 mod cached_pod;

@@ -20,7 +20,7 @@ use stoa_manifests::selector::{tolerates, toleration_seconds};
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, SyncLane, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 use crate::pods;
 
@@ -30,7 +30,7 @@ const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// Reconciles the Pods of the node with the key's name.
 #[derive(Debug, Default)]
 pub(crate) struct NodePodsController {
-    pods_by_node: BTreeMap<String, BTreeSet<NamespacedName>>,
+    pods_by_node: BTreeMap<String, BTreeSet<ObjectKey>>,
     /// Since when each node is missing. `None` if it has just been deleted.
     deleted_at: BTreeMap<String, Option<Timestamp>>,
 }
@@ -48,7 +48,7 @@ impl WorkloadController for NodePodsController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::Node(node) = change {
             if node.new.is_none() {
@@ -63,7 +63,7 @@ impl WorkloadController for NodePodsController {
                 .pods_by_node
                 .keys()
                 .filter(|node| group_of(node) == Some(group.latest().key()));
-            queue.extend(nodes.map(|node| NamespacedName::new("", node)));
+            queue.extend(nodes.map(|node| ObjectKey::new("", node)));
         } else if let ObjectChange::Pod(pod) = change
             && let Some(name) = pods::node_name(pod.latest())
         {
@@ -73,40 +73,40 @@ impl WorkloadController for NodePodsController {
             } else if on_node.remove(&pod.latest().key()) && on_node.is_empty() {
                 self.pods_by_node.remove(name);
             }
-            let key = NamespacedName::new("", name);
+            let key = ObjectKey::new("", name);
             // The old version counts too, so that one batch of new addresses queues the next.
             let is_settled = |node: &Node| {
                 let mut versions = pod.old.iter().chain(&pod.new);
                 is_ready(node) && versions.all(|it| new_host_ip(node, it).is_none())
             };
-            if !cache.nodes.get(&key).is_some_and(is_settled) || awaits_ports(pod.latest()) {
+            if !cache.nodes.object(&key).is_some_and(is_settled) || awaits_ports(pod.latest()) {
                 queue.push(key);
             }
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let cache = context.cache;
         let now = context.now;
         let mut plan = WritePlan::default();
-        let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
-        let mut on_node: Vec<&CachedPod> = keys.filter_map(|key| cache.pods.get(key)).collect();
-        if cache.nodes.get(key).is_none()
-            && group_of(&key.name).is_some_and(|group| cache.agent_groups.get(&group).is_some())
+        let keys = self.pods_by_node.get(&*key.name).into_iter().flatten();
+        let mut on_node: Vec<&CachedPod> = keys.filter_map(|key| cache.pods.object(key)).collect();
+        if cache.nodes.object(key).is_none()
+            && group_of(&key.name).is_some_and(|group| cache.agent_groups.object(&group).is_some())
         {
             on_node.retain(|pod| !has_completed(pod));
         }
         let deleted_at = self
             .deleted_at
-            .remove(&key.name)
+            .remove(&*key.name)
             .map(|at| at.unwrap_or(now));
-        match cache.nodes.get(key) {
+        match cache.nodes.object(key) {
             None if on_node.is_empty() => {}
             None => {
                 // Counting from now would start the quarantine again with every leader.
                 let changed = on_node.iter().filter_map(|pod| last_change(pod)).max();
                 let since = deleted_at.or(changed).unwrap_or(now).min(now);
-                self.deleted_at.insert(key.name.clone(), Some(since));
+                self.deleted_at.insert(key.name.to_string(), Some(since));
                 match context.recovery.deadline(since, QUARANTINE) {
                     Some(at) if now < at => plan.requeue(at),
                     Some(_) => remove(&mut plan, &on_node, "node no longer exists", now),
@@ -137,8 +137,8 @@ impl WorkloadController for NodePodsController {
 }
 
 /// Returns the group that would have given a host this name. Nothing else is left of a stopped host.
-fn group_of(node: &str) -> Option<NamespacedName> {
-    Some(NamespacedName::new("", node.rsplit_once('-')?.0))
+fn group_of(node: &str) -> Option<ObjectKey> {
+    Some(ObjectKey::new("", node.rsplit_once('-')?.0))
 }
 
 /// Whether the Pod was meant to end, has done so by itself, and is not being deleted.
@@ -352,7 +352,7 @@ mod tests {
 
     fn after(fixture: &mut Fixture, seconds: i64) -> Vec<Value> {
         fixture.now += SignedDuration::from_secs(seconds);
-        let plan = fixture.reconcile_key(&NamespacedName::new("", "n1"));
+        let plan = fixture.reconcile_key(&ObjectKey::new("", "n1"));
         plan.operations.into_iter().map(|it| it.body).collect()
     }
 
@@ -416,7 +416,7 @@ mod tests {
             completed["spec"]["restartPolicy"] = "Never".into();
             completed["status"]["phase"] = "Succeeded".into();
             fixture.put("pods", completed);
-            let key = NamespacedName::new("", node);
+            let key = ObjectKey::new("", node);
             fixture.reconcile_key(&key);
             fixture.now += QUARANTINE;
             assert_eq!(

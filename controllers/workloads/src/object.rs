@@ -1,4 +1,4 @@
-//! Names of objects, and short ways to read their metadata.
+//! Short ways to read the metadata of objects.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -7,34 +7,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
-use serde::de::DeserializeOwned;
+pub(crate) use stoa_client::key::ObjectKey;
+use stoa_client::kind_cache::{CacheObject, labels_of};
 use stoa_manifests::bundle::TransactionTarget;
 
-static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
-
-/// Identifies an object within its kind. The namespace of a cluster-scoped object is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NamespacedName {
-    pub namespace: String,
-    pub name: String,
-}
-
-impl NamespacedName {
-    pub(crate) fn new(namespace: &str, name: &str) -> Self {
-        Self {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        }
-    }
-
-    /// Returns another name in the same namespace.
-    pub(crate) fn sibling(&self, name: &str) -> Self {
-        Self::new(&self.namespace, name)
-    }
-}
-
 /// An object of any kind.
-pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
+pub(crate) trait ApiObject:
+    Resource<DynamicType = ()> + CacheObject<Key = ObjectKey> + Debug + Sized
+{
     fn name(&self) -> &str {
         self.meta().name.as_deref().unwrap_or_default()
     }
@@ -43,8 +23,8 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
         self.meta().namespace.as_deref().unwrap_or_default()
     }
 
-    fn key(&self) -> NamespacedName {
-        NamespacedName::new(self.namespace(), self.name())
+    fn key(&self) -> ObjectKey {
+        self.cache_key()
     }
 
     fn uid(&self) -> &str {
@@ -52,7 +32,7 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
     }
 
     fn labels(&self) -> &BTreeMap<String, String> {
-        self.meta().labels.as_ref().unwrap_or(&NO_LABELS)
+        labels_of(self)
     }
 
     fn label(&self, key: &str) -> Option<&str> {
@@ -80,9 +60,9 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
     }
 
     /// Returns the name of the object's controller, if that is an `O`.
-    fn controller_key<O: ApiObject>(&self) -> Option<NamespacedName> {
+    fn controller_key<O: ApiObject>(&self) -> Option<ObjectKey> {
         let owner = self.controller().filter(|owner| owner.kind == O::kind(&()));
-        owner.map(|owner| NamespacedName::new(self.namespace(), &owner.name))
+        owner.map(|owner| ObjectKey::new(self.namespace(), &owner.name))
     }
 
     /// Returns the owner reference that this object's children get.
@@ -104,8 +84,7 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
     }
 }
 
-/// A kind that serde decodes has its whole metadata.
-impl<K: Resource<DynamicType = ()> + Debug + DeserializeOwned> ApiObject for K {}
+impl<K: Resource<DynamicType = ()> + CacheObject<Key = ObjectKey> + Debug> ApiObject for K {}
 
 /// Returns a resourceVersion as the store's revision.
 pub(crate) fn parse_revision(version: Option<&str>) -> u64 {

@@ -5,16 +5,16 @@ use std::marker::PhantomData;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 use stoa_client::index::SelectorIndex;
+use stoa_client::kind_cache::{KindCache, ObjectDelta};
 use stoa_manifests::selector::matches_labels;
 
 use crate::controller::BATCH_MAX;
-use crate::kind_store::{KindStore, ObjectVersions};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// The selectors of the owners of kind `O`, by which they adopt orphans.
 #[derive(Debug, Default)]
-pub(crate) struct OwnerSelectors<O>(SelectorIndex<NamespacedName>, PhantomData<O>);
+pub(crate) struct OwnerSelectors<O>(SelectorIndex<ObjectKey>, PhantomData<O>);
 
 /// Returns the objects that `owner` controls. `is_child` may choose them by more than their labels.
 ///
@@ -24,7 +24,7 @@ pub(crate) struct OwnerSelectors<O>(SelectorIndex<NamespacedName>, PhantomData<O
 pub(crate) fn claim_if<'a, K: ApiObject>(
     owner: &impl ApiObject,
     selector: &LabelSelector,
-    store: &'a KindStore<K>,
+    store: &'a KindCache<K>,
     is_child: impl Fn(&K) -> bool,
 ) -> Result<Vec<&'a K>, WritePlan> {
     let children = store.controlled_by(owner.namespace(), owner.uid());
@@ -35,7 +35,7 @@ pub(crate) fn claim_if<'a, K: ApiObject>(
 pub(crate) fn claim_among<'a, K: ApiObject>(
     owner: &impl ApiObject,
     selector: &LabelSelector,
-    store: &'a KindStore<K>,
+    store: &'a KindCache<K>,
     children: impl IntoIterator<Item = &'a K>,
     is_child: impl Fn(&K) -> bool,
 ) -> Result<Vec<&'a K>, WritePlan> {
@@ -67,7 +67,7 @@ pub(crate) fn claim_among<'a, K: ApiObject>(
 
 impl<O: ApiObject> OwnerSelectors<O> {
     /// Follows the change of an owner.
-    pub(crate) fn update(&mut self, owner: &ObjectVersions<O>, selector: fn(&O) -> LabelSelector) {
+    pub(crate) fn update(&mut self, owner: &ObjectDelta<O>, selector: fn(&O) -> LabelSelector) {
         let key = owner.latest().key();
         let selector = owner.new.as_deref().map(selector);
         self.0.set(&key, &key.namespace, selector);
@@ -77,8 +77,8 @@ impl<O: ApiObject> OwnerSelectors<O> {
     /// an orphan those that may adopt it.
     pub(crate) fn queue_owners<K: ApiObject>(
         &self,
-        change: &ObjectVersions<K>,
-        queue: &mut Vec<NamespacedName>,
+        change: &ObjectDelta<K>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         queue.extend(change.both().filter_map(ApiObject::controller_key::<O>));
         let orphan = change.new.as_deref();

@@ -23,7 +23,7 @@ use self::tenants::SharedPeers;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// Keeps the PeerSets current. Its indexes find the policies that a change affects. Those that apply
@@ -31,21 +31,21 @@ use crate::plan::WritePlan;
 #[derive(Debug, Default)]
 pub(crate) struct PeerSetController {
     /// The Tasks that each policy applies to.
-    subjects: SelectorIndex<NamespacedName>,
+    subjects: SelectorIndex<ObjectKey>,
     /// Its peers in its own namespace.
-    local_peers: SelectorIndex<NamespacedName>,
+    local_peers: SelectorIndex<ObjectKey>,
     /// Its peers in any namespace, other than `whole_namespaces`.
-    foreign_peers: SelectorIndex<NamespacedName>,
+    foreign_peers: SelectorIndex<ObjectKey>,
     /// The namespaces in which every Task is its peer.
-    whole_namespaces: SelectorIndex<NamespacedName>,
+    whole_namespaces: SelectorIndex<ObjectKey>,
     /// The namespaces in which it may have peers.
-    namespaces: SelectorIndex<NamespacedName>,
+    namespaces: SelectorIndex<ObjectKey>,
     ingress: IngressSources,
     shared: SharedPeers,
 }
 
 impl PeerSetController {
-    fn index(&mut self, key: &NamespacedName, spec: Option<&NetworkPolicySpec>) {
+    fn index(&mut self, key: &ObjectKey, spec: Option<&NetworkPolicySpec>) {
         let rules: Vec<PeerQuery<'_>> = spec.into_iter().flat_map(queries).collect();
         let mut local_peers = Vec::new();
         let mut foreign_peers = Vec::new();
@@ -77,7 +77,7 @@ impl PeerSetController {
         &self,
         task: &EndpointTask,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if is_unprotected(task) {
             queue.extend(self.subjects.selecting(task.namespace(), task.labels()));
@@ -87,8 +87,8 @@ impl PeerSetController {
         }
         queue.extend(self.local_peers.selecting(task.namespace(), task.labels()));
         queue.extend(self.foreign_peers.selecting("", task.labels()));
-        let key = NamespacedName::new("", task.namespace());
-        if let Some(namespace) = cache.namespaces.get(&key) {
+        let key = ObjectKey::new("", task.namespace());
+        if let Some(namespace) = cache.namespaces.object(&key) {
             queue.extend(self.whole_namespaces.selecting("", namespace.labels()));
         }
     }
@@ -103,7 +103,7 @@ impl WorkloadController for PeerSetController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if self.shared.observe(change, cache) {
             queue.push(tenants::key());
@@ -145,13 +145,13 @@ impl WorkloadController for PeerSetController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let cache = context.cache;
         if *key == tenants::key() {
             return self.shared.reconcile(cache);
         }
         let mut plan = WritePlan::default();
-        let policy = cache.network_policies.get(key);
+        let policy = cache.network_policies.object(key);
         // The garbage collector deletes the PeerSet of a deleted policy.
         let Some((policy, spec)) = policy.and_then(|own| Some((own, own.spec.as_ref()?))) else {
             return plan;
@@ -169,7 +169,7 @@ impl WorkloadController for PeerSetController {
             unprotected: u32::try_from(unprotected.len()).unwrap_or(u32::MAX),
             tenants: Vec::new(),
         };
-        let stored = cache.peer_sets.get(key);
+        let stored = cache.peer_sets.object(key);
         let reported = stored.map_or(0, |set| set.spec.unprotected);
         if wanted.unprotected > reported
             && let Some(first) = unprotected.first()
@@ -185,7 +185,7 @@ impl WorkloadController for PeerSetController {
         if let Some(stored) = stored {
             set.metadata.clone_from(&stored.metadata);
         }
-        set.metadata.namespace = Some(key.namespace.clone());
+        set.metadata.namespace = Some(key.namespace.to_string());
         set.metadata.owner_references = Some(vec![policy.as_controller()]);
         match stored {
             None if !policy.is_terminating() => plan.create(&set),
@@ -234,8 +234,8 @@ fn unprotected<'a>(
     spec: &NetworkPolicySpec,
 ) -> Vec<&'a str> {
     // The administrator has asked for jobs on the host's network. Each would cause a write and an Event.
-    let namespace = NamespacedName::new("", policy.namespace());
-    let namespace = cache.namespaces.get(&namespace);
+    let namespace = ObjectKey::new("", policy.namespace());
+    let namespace = cache.namespaces.object(&namespace);
     let run_as = namespace.and_then(|namespace| namespace.annotation(RUN_AS_ANNOTATION));
     if policy.name() == tenant::POLICY_NAME && run_as == Some(RUN_AS_SUBMITTER) {
         return Vec::new();

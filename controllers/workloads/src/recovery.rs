@@ -8,7 +8,7 @@ use stoa_manifests::kinds::recovery::{
 };
 
 use crate::cache::WorkloadCache;
-use crate::object::NamespacedName;
+use crate::object::ObjectKey;
 
 /// A longer gap between two steps may have been an outage. It is also the least time that the
 /// controllers beside the allocator get to store one.
@@ -164,8 +164,8 @@ impl<'a> RecoveryView<'a> {
     }
 
     fn state(&self) -> Option<&'a RecoveryState> {
-        let key = NamespacedName::new("", RECOVERY_STATE_NAME);
-        self.cache.recovery_states.get(&key)
+        let key = ObjectKey::new("", RECOVERY_STATE_NAME);
+        self.cache.recovery_states.object(&key)
     }
 }
 

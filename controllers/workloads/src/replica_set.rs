@@ -20,7 +20,7 @@ use stoa_manifests::selector::selector_of;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::pods;
@@ -67,7 +67,7 @@ impl WorkloadController for ReplicaSetController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::ReplicaSet(set) = change {
             self.selectors.update(set, set_selector);
@@ -80,8 +80,8 @@ impl WorkloadController for ReplicaSetController {
         ending_hosts::observe(change, cache, "ReplicaSet", queue);
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let plan = context.cache.replica_sets.get(key).and_then(|set| {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let plan = context.cache.replica_sets.object(key).and_then(|set| {
             if set.annotation(RECOUNT_ANNOTATION).is_some() {
                 return Some(recount(set, context));
             }
@@ -109,7 +109,7 @@ impl WorkloadController for ReplicationManager {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::ReplicationController(owner) = change {
             self.selectors.update(owner, map_selector);
@@ -122,11 +122,11 @@ impl WorkloadController for ReplicationManager {
         ending_hosts::observe(change, cache, "ReplicationController", queue);
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let plan = context
             .cache
             .replication_controllers
-            .get(key)
+            .object(key)
             .and_then(|owner| {
                 let spec = owner.spec.as_ref()?;
                 let wanted = ReplicatedPods {

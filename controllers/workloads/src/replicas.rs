@@ -13,13 +13,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use stoa_client::kind_cache::{KindCache, ObjectDelta};
 use stoa_manifests::bundle::TransactionVerb;
 use stoa_manifests::selector::matches_labels;
 
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};
-use crate::kind_store::{KindStore, ObjectVersions};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::ApiObject;
 use crate::plan::WritePlan;
 use crate::{ownership, pods};
 
@@ -89,9 +89,8 @@ impl PodAvailability {
 impl<'a, O: ApiObject> PodBatch<'a, O> {
     /// Continues `plan`. An owner that is being deleted gets no writes.
     pub(crate) fn new(plan: WritePlan, owner: &'a O, context: &'a SyncContext<'a>) -> Self {
-        let namespace = NamespacedName::new("", owner.namespace());
-        let namespace = context.cache.namespaces.get(&namespace);
-        let is_ending = owner.is_terminating() || namespace.is_some_and(ApiObject::is_terminating);
+        let is_ending =
+            owner.is_terminating() || context.cache.is_namespace_terminating(owner.namespace());
         Self {
             plan,
             rejection: None,
@@ -180,7 +179,7 @@ pub(crate) fn is_ready(pod: &CachedPod) -> bool {
 }
 
 /// Whether an owner must look at this change. Most changes of a starting Pod do not matter to it.
-pub(crate) fn affects_owner(change: &ObjectVersions<CachedPod>) -> bool {
+pub(crate) fn affects_owner(change: &ObjectDelta<CachedPod>) -> bool {
     change.differs(|pod| {
         let state = (
             pod.is_terminating(),
@@ -197,7 +196,7 @@ pub(crate) fn affects_owner(change: &ObjectVersions<CachedPod>) -> bool {
 pub(crate) fn claim<'a, K: ApiObject>(
     owner: &impl ApiObject,
     selector: &LabelSelector,
-    store: &'a KindStore<K>,
+    store: &'a KindCache<K>,
     context: &SyncContext<'_>,
 ) -> Result<Vec<&'a K>, WritePlan> {
     claim_if(owner, selector, store, context, |_| true)
@@ -207,7 +206,7 @@ pub(crate) fn claim<'a, K: ApiObject>(
 pub(crate) fn claim_if<'a, K: ApiObject>(
     owner: &impl ApiObject,
     selector: &LabelSelector,
-    store: &'a KindStore<K>,
+    store: &'a KindCache<K>,
     context: &SyncContext<'_>,
     is_child: impl Fn(&K) -> bool,
 ) -> Result<Vec<&'a K>, WritePlan> {

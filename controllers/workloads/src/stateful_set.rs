@@ -22,7 +22,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::replicas::{
@@ -38,7 +38,7 @@ const REPLACEMENT_DELAY_MAX: SignedDuration = SignedDuration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct StatefulSetController {
     selectors: OwnerSelectors<StatefulSet>,
-    backoffs: BTreeMap<NamespacedName, ReplacementBackoff>,
+    backoffs: BTreeMap<ObjectKey, ReplacementBackoff>,
 }
 
 /// One reconciliation.
@@ -63,7 +63,7 @@ impl WorkloadController for StatefulSetController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::StatefulSet(set) = change {
             self.selectors.update(set, selector);
@@ -76,22 +76,22 @@ impl WorkloadController for StatefulSetController {
             // By name, because the Pod of another owner can also block an ordinal.
             let pod = pod.latest();
             let key = split_name(pod.name()).map(|(set, _)| pod.key().sibling(set));
-            queue.extend(key.filter(|key| cache.stateful_sets.get(key).is_some()));
+            queue.extend(key.filter(|key| cache.stateful_sets.object(key).is_some()));
         } else if let ObjectChange::PersistentVolumeClaim(claim) = change
             && let Some(claim) = claims::changed(claim)
             && let Some((prefix, _)) = split_name(claim.name())
         {
             let keys = claims::splits(prefix).map(|(_, set)| claim.key().sibling(set));
-            queue.extend(keys.filter(|key| cache.stateful_sets.get(key).is_some()));
+            queue.extend(keys.filter(|key| cache.stateful_sets.object(key).is_some()));
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let Some(
             set @ StatefulSet {
                 spec: Some(spec), ..
             },
-        ) = context.cache.stateful_sets.get(key)
+        ) = context.cache.stateful_sets.object(key)
         else {
             self.backoffs.remove(key);
             return WritePlan::default();
@@ -272,7 +272,7 @@ impl<'a> StatefulSetSync<'a> {
             .context
             .cache
             .pods
-            .get(&self.set.key().sibling(&name))
+            .object(&self.set.key().sibling(&name))
             .is_some()
         {
             let message = format!(

@@ -1,15 +1,16 @@
 //! `SyncQueue`: which key is reconciled next, and how a key recovers from a rejected plan.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
-use stoa_client::FailureStatus;
+use stoa_client::key::ObjectName;
 use stoa_client::transaction::WrittenObject;
+use stoa_client::{FailureStatus, WorkQueue};
 use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 
 use crate::cache::WorkloadCache;
 use crate::controller::{BATCH_MAX, SyncLane, WriteFailure};
-use crate::object::{NamespacedName, parse_revision};
+use crate::object::{ObjectKey, parse_revision};
 
 /// The first backoff after a conflict, which usually means that the cache is a moment behind.
 const CONFLICT_BACKOFF: SignedDuration = SignedDuration::from_millis(5);
@@ -25,14 +26,14 @@ const BACKOFF_MAX: SignedDuration = SignedDuration::from_secs(15);
 const CACHE_TIMEOUT: SignedDuration = SignedDuration::from_secs(300);
 
 /// The index of a controller, and one of its keys.
-pub(crate) type SyncKey = (usize, NamespacedName);
+pub(crate) type SyncKey = (usize, ObjectKey);
 
 /// One operation of a plan that was sent.
 #[derive(Debug)]
 pub(crate) struct SentWrite {
     verb: TransactionVerb,
     resource: String,
-    key: NamespacedName,
+    key: ObjectKey,
     /// For a deletion, the object's uid.
     uid: Option<String>,
     /// The revision of the written object, once the plan is applied.
@@ -47,7 +48,7 @@ impl SentWrite {
         Self {
             verb: operation.verb,
             resource: target.resource.clone(),
-            key: NamespacedName::new(namespace, &target.name),
+            key: ObjectKey::new(namespace, &target.name),
             uid: uid.map(str::to_owned),
             revision: 0,
         }
@@ -77,7 +78,7 @@ struct RetryState {
     is_reporting: bool,
 }
 
-/// The dirty keys that are not busy, by lane.
+/// The keys that are due, by lane.
 #[derive(Debug, Default)]
 struct ReadyKeys {
     /// The lane of each controller.
@@ -97,9 +98,9 @@ impl ReadyKeys {
 struct ReadyLane {
     last_arrival: u64,
     /// The keys of each namespace that has any, with the numbers of their arrivals.
-    keys: BTreeMap<String, VecDeque<(u64, SyncKey)>>,
+    keys: BTreeMap<ObjectName, VecDeque<(u64, SyncKey)>>,
     /// Those namespaces, by the arrival of their first key.
-    order: BTreeMap<u64, String>,
+    order: BTreeMap<u64, ObjectName>,
 }
 
 impl ReadyLane {
@@ -126,19 +127,15 @@ impl ReadyLane {
     }
 }
 
-/// The keys that need a reconciliation, first in, first out.
+/// The keys that need a reconciliation. Those of an earlier step go first.
 #[derive(Debug, Default)]
 pub(crate) struct SyncQueue {
-    /// The keys that have changed since their last reconciliation.
-    dirty: BTreeSet<SyncKey>,
+    /// It holds a key while that is in `ready` or `waiting`, or its plan is being written.
+    work: WorkQueue<SyncKey, Timestamp>,
     ready: ReadyKeys,
-    /// The keys whose plan is being written, or that are in `waiting`.
-    busy: BTreeSet<SyncKey>,
     /// The keys that wait until the cache shows these writes, or until a time.
     waiting: BTreeMap<SyncKey, (Option<Vec<SentWrite>>, Timestamp)>,
     retries: BTreeMap<SyncKey, RetryState>,
-    timers: BTreeSet<(Timestamp, SyncKey)>,
-    timer_of: BTreeMap<SyncKey, Timestamp>,
 }
 
 impl SyncQueue {
@@ -150,40 +147,34 @@ impl SyncQueue {
     }
 
     pub(crate) fn mark(&mut self, key: SyncKey) {
-        if self.dirty.insert(key.clone()) && !self.busy.contains(&key) {
-            self.ready.push(key);
-        }
+        self.work.mark(key);
     }
 
     /// Returns the namespaces that have a ready key, the one with the oldest key first.
     pub(crate) fn ready_namespaces(&self, lane: SyncLane) -> impl Iterator<Item = &str> {
         let order = &self.ready.queues[lane as usize].order;
-        order.values().map(String::as_str)
+        order.values().map(ObjectName::as_str)
     }
 
     /// Removes the oldest ready key of a namespace.
     pub(crate) fn pop(&mut self, lane: SyncLane, namespace: &str) -> Option<SyncKey> {
         let key = self.ready.queues[lane as usize].pop(namespace)?;
-        self.dirty.remove(&key);
+        self.work.unmark(&key);
         Some(key)
     }
 
     pub(crate) fn next_timer(&self) -> Option<Timestamp> {
         let waits = self.waiting.values().map(|(_, until)| *until);
-        waits.chain(self.timers.first().map(|(at, _)| *at)).min()
+        waits.chain(self.work.next_wake()).min()
     }
 
-    /// Marks the keys whose timer has expired, and frees those whose wait is over.
+    /// Frees the keys whose wait is over, and puts those that are due into their lanes.
     pub(crate) fn release(
         &mut self,
         cache: &WorkloadCache,
         revisions: &BTreeMap<&str, u64>,
         now: Timestamp,
     ) {
-        while let Some((_, key)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() {
-            self.set_timer(&key, None);
-            self.mark(key);
-        }
         self.waiting.retain(|key, (writes, until)| {
             let is_cached = writes.as_mut().is_some_and(|writes| {
                 writes.retain(|write| !write.is_cached(cache, revisions));
@@ -191,13 +182,14 @@ impl SyncQueue {
             });
             let is_over = is_cached || *until <= now;
             if is_over {
-                self.busy.remove(key);
-                if self.dirty.contains(key) {
-                    self.ready.push(key.clone());
-                }
+                self.work.release(key);
             }
             !is_over
         });
+        for key in self.work.take_due(now) {
+            self.work.hold(key.clone());
+            self.ready.push(key);
+        }
     }
 
     /// Returns how many objects the key's next plan may create, and the failure that it should report.
@@ -223,10 +215,13 @@ impl SyncQueue {
         });
         // A time that has passed must not become a busy loop.
         let requeue_at = requeue_at.map(|at| at.max(now + CONFLICT_BACKOFF));
-        self.set_timer(key, requeue_at.into_iter().chain(retry_at).min());
+        self.work
+            .set_timer(key, requeue_at.into_iter().chain(retry_at).min());
         if is_sent {
-            self.busy.insert(key.clone());
-        } else if retry_at.is_none() {
+            return;
+        }
+        self.work.release(key);
+        if retry_at.is_none() {
             self.retries.remove(key);
         }
     }
@@ -255,8 +250,6 @@ impl SyncQueue {
     /// Records that the key's plan was rejected because it needs a slow webhook. That is no failure: the
     /// key is planned again when [`SyncLane::SlowWebhook`] has a slot, and holds no plan until then.
     pub(crate) fn on_slow_webhook(&mut self, key: SyncKey) {
-        self.busy.remove(&key);
-        self.dirty.insert(key.clone());
         self.ready.queues[SyncLane::SlowWebhook as usize].push(key);
     }
 
@@ -304,16 +297,6 @@ impl SyncQueue {
         };
         self.waiting.insert(key.clone(), (None, resume_at));
         self.mark(key.clone());
-    }
-
-    fn set_timer(&mut self, key: &SyncKey, at: Option<Timestamp>) {
-        if let Some(earlier) = self.timer_of.remove(key) {
-            self.timers.remove(&(earlier, key.clone()));
-        }
-        if let Some(at) = at {
-            self.timer_of.insert(key.clone(), at);
-            self.timers.insert((at, key.clone()));
-        }
     }
 }
 

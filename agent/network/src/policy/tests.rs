@@ -38,8 +38,8 @@ fn compile_on(
     let shared_key = (SHARED_PEER_SET.0.to_owned(), SHARED_PEER_SET.1.to_owned());
     let table = PolicyTable::compile(
         &runs,
-        &[(key.clone(), policy)].into(),
-        &[(key, peers), (shared_key, PeerSet::new("", shared))].into(),
+        &ObjectsByName::from_iter([(key.clone(), policy)]),
+        &ObjectsByName::from_iter([(key, peers), (shared_key, PeerSet::new("", shared))]),
         host,
     );
     let rule = |rule: &AllowRule| {

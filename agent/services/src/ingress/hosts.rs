@@ -227,7 +227,7 @@ impl IngressTable {
                 );
             }
         }
-        for ((namespace, name), record) in self.ingresses.records() {
+        for ((namespace, name), record) in self.ingresses.records().iter() {
             if let Some(auth) = &record.origin.settings.access.basic {
                 all.insert(SecretUse::passwords(namespace, auth), name.clone());
             }

@@ -22,7 +22,10 @@ pub(crate) fn warnings(
     services: &RoutingTable,
     namespace: &str,
 ) -> Vec<EventReport> {
-    let from = (table.ingresses.records()).range((namespace.to_owned(), String::new())..);
+    let from = table
+        .ingresses
+        .records()
+        .iter_from((namespace.to_owned(), String::new()));
     let mut all = Vec::new();
     for (_, record) in from.take_while(|(key, _)| key.0 == namespace) {
         let settings = &record.origin.settings;

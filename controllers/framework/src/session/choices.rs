@@ -93,7 +93,7 @@ impl DriverSession {
         now: Timestamp,
     ) {
         // A launch of an earlier instance counts from now.
-        for (name, task) in self.cache.tasks.records() {
+        for (name, task) in self.cache.tasks.records().iter() {
             let stored = stored_choice(task);
             if is_launch(stored) && !self.sent_choices.contains_key(name) {
                 let sent = SentChoice::new(task, stored.cloned(), now);
@@ -177,7 +177,7 @@ impl DriverSession {
         scores: &RoundScores,
     ) -> Vec<DriverRequest> {
         let mut changes = Vec::new();
-        for (name, task) in self.cache.tasks.records() {
+        for (name, task) in self.cache.tasks.records().iter() {
             if progress(task).state != TaskState::Pending || accepted.contains(name) {
                 continue;
             }

@@ -2,9 +2,8 @@
 
 use stoa_manifests::resources::Resources;
 
-use super::{CapacityPlanner, ClassProgress, TemplateMismatch};
+use super::{CapacityPlanner, ClassProgress, GroupEffect, TemplateMismatch};
 use crate::agent_groups::demand::Sharing;
-use crate::agent_groups::notes::GroupEffect;
 use crate::agent_groups::slot::{PlanSlot, SlotOrigin};
 use crate::agent_groups::template;
 use crate::model::{ObjectName, is_within};

@@ -9,8 +9,7 @@ use stoa_manifests::resources::Resources;
 
 use crate::ledger::ResourceSource;
 use crate::model::{ObjectKey, ObjectName};
-use crate::time::UnixMillis;
-use crate::timer_queue::TimerQueue;
+use crate::time::{TimerQueue, UnixMillis};
 use crate::tracked_offers::FilterKey;
 
 /// When a filter expires, and what it blocks from which source.

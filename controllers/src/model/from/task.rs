@@ -16,11 +16,11 @@ use stoa_manifests::resources::{ResourceList, Resources};
 use stoa_manifests::workload::INDEX_FAILURES_KEY;
 
 use super::disruption::preemption_cost;
-use super::{allows_consolidation, exact_resources, key, meta, reserved_parts};
+use super::{allows_consolidation, exact_resources, reserved_parts};
 use crate::model::{
-    Cacheable, CachedChoice, CachedPodSettings, CachedRequeue, CachedRunTerms, CachedTask,
-    Dependant, MesosAckState, ObjectKey, ObjectName, PlacementRules, RequeueCause, ShapeInterner,
-    StartOutcome, TaskShape, WaitingLaunch,
+    Cacheable, CachedChoice, CachedMeta, CachedPodSettings, CachedRequeue, CachedRunTerms,
+    CachedTask, Dependant, MesosAckState, ObjectKey, ObjectName, PlacementRules, RequeueCause,
+    ShapeInterner, StartOutcome, TaskShape, WaitingLaunch,
 };
 use crate::time::UnixMillis;
 
@@ -375,7 +375,7 @@ impl CommonTaskParts {
     fn take(task: &mut kinds::Task) -> Self {
         let spec = &mut task.spec;
         let status = task.status.get_or_insert_default();
-        let key = key(&task.metadata);
+        let key = ObjectKey::from_metadata(&task.metadata);
         let (resources, request_error) = request(&spec.resources);
         spec.revocable |= runs_revocably(status);
         hide_pod_owner(&mut task.metadata, spec);
@@ -407,7 +407,7 @@ impl CachedTask {
             .status
             .as_ref()
             .expect("taking the parts adds a status");
-        let key = key(&kind.metadata);
+        let key = ObjectKey::from_metadata(&kind.metadata);
         // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
         let retry_at = lifecycle::should_retry(spec, status, now.ms()).map(UnixMillis::from_ms);
@@ -450,7 +450,7 @@ impl CachedTask {
             retry_base_attempt: lifecycle::retry_count_start(status),
             capped_backoff_end: lifecycle::overlong_backoff(spec, status, now.ms())
                 .map(UnixMillis::from_ms),
-            meta: meta(&kind.metadata),
+            meta: CachedMeta::from_metadata(&kind.metadata),
             framework: framework_key(&key, &spec.framework),
             shape: common.shape,
             claims: claim_references(&spec.volumes),
@@ -530,8 +530,8 @@ mod tests {
                     "status": { "state": state, "reason": lifecycle::SPEC_CHANGED },
                 });
                 let task = serde_json::from_value(task).unwrap();
-                cache.take(
-                    ListWatchEvent::Item(Box::new(task)),
+                ListWatchEvent::<stoa_manifests::kinds::Task>::Item(Box::new(task)).apply_to(
+                    &mut cache,
                     &mut shapes,
                     UnixMillis::from_ms(9),
                 );

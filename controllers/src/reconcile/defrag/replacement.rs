@@ -9,7 +9,7 @@ use stoa_manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 
 use crate::model::ObjectName;
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::reconcile::{ReconcileResult, ReconcileWrite, WorkQueue};
+use crate::reconcile::{ReconcileResult, ReconcileWrite, WorkQueue, enter_span};
 use crate::time::UnixMillis;
 use crate::txn;
 
@@ -42,6 +42,7 @@ pub(super) fn write_marks(
     now: UnixMillis,
 ) {
     for name in queue.take_due(now) {
+        let _span = enter_span("defrag", &name);
         let is_wanted = wanted == Some(&name);
         let Some(agent) = cache
             .agents
@@ -55,7 +56,7 @@ pub(super) fn write_marks(
         let object = object_ref(&**agent);
         let operations = vec![txn::patch_object(&object, body)];
         result.writes.push(ReconcileWrite { object, operations });
-        queue.write_started(name);
+        queue.hold(name);
     }
     result.wake_at = result.wake_at.into_iter().chain(queue.next_wake()).min();
 }

@@ -7,8 +7,7 @@ use stoa_manifests::duration::Span;
 
 use super::work::WorkKey;
 use crate::model::ObjectName;
-use crate::time::UnixMillis;
-use crate::timer_queue::TimerQueue;
+use crate::time::{TimerQueue, UnixMillis};
 
 /// The delay after the last such dependant of the namespace. A client's writes are milliseconds apart.
 const DEBOUNCE: Span = Span::from_secs(2);

@@ -37,7 +37,7 @@ impl Default for BlockedDeletionReports {
         Self {
             pending: BTreeMap::new(),
             last: BTreeMap::new(),
-            unlisted: WorkQueue::with_retry_delay(LIST_TIMEOUT),
+            unlisted: WorkQueue::with_retry_delay(LIST_TIMEOUT.as_duration()),
             waiting: BTreeSet::new(),
         }
     }

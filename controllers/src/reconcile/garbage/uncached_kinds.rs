@@ -44,7 +44,7 @@ impl GarbageCollector {
             .entry(Arc::clone(resource_type))
             .or_default();
         match seen {
-            ListWatchEvent::Reset => objects.reset(),
+            ListWatchEvent::Reset => objects.start_list(),
             ListWatchEvent::Item(item) => {
                 let partial = PartialObject::from_metadata(&item.metadata);
                 let known = if partial.is_gc_relevant() {
@@ -102,7 +102,7 @@ impl GarbageCollector {
         let known = |resource_type: &Arc<ResourceType>| {
             self.partial_objects
                 .get(resource_type)
-                .is_some_and(|partials| partials.synced())
+                .is_some_and(|partials| partials.is_synced())
         };
         let mut resource_types = self.resource_types.iter();
         resource_types

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use stoa_manifests::explain::Explanation;
-use stoa_manifests::kinds::{AgentPhase, ReservationStatus};
+use stoa_manifests::kinds::AgentPhase;
 
-use super::advance::{self, displacing_booking};
+use super::advance::displacing_booking;
 use super::agent_fit::{self, ReservationShortfall};
 use super::headroom::ReservationHeadroom;
 use super::nested::ReservationOrigin;
 use super::obstacle::ReservationObstacle;
-use super::report::build_status;
 use crate::demand::{GuaranteeHeadroom, reservation_owner};
 use crate::ledger::{Ledger, is_within};
 use crate::model::{CachedAgent, CachedReservation, ObjectName};
@@ -37,48 +36,9 @@ pub(super) struct ReservationChoice {
     pub(super) waiting: Option<Explanation>,
 }
 
-/// Computes the reservation's status.
-pub(super) fn compute_status(
-    cluster: &ReconcileContext<'_>,
-    reservation: &CachedReservation,
-    now: UnixMillis,
-) -> ReservationStatus {
-    let mut status = choose_and_report(cluster, reservation, now);
-    advance::extension::set_end(cluster, reservation, &mut status, now);
-    status
-}
-
-fn choose_and_report(
-    cluster: &ReconcileContext<'_>,
-    reservation: &CachedReservation,
-    now: UnixMillis,
-) -> ReservationStatus {
-    // A finalizer can keep the object, but others have been promised the resources.
-    let origin = if reservation.has_expired(now) {
-        Err("it has expired".to_owned())
-    } else {
-        ReservationOrigin::resolve(cluster.cache, reservation)
-    };
-    let mut choice = ReservationChoice {
-        error: origin.as_ref().err().cloned(),
-        is_pool_missing: is_pool_missing(cluster.cache, reservation),
-        ..ReservationChoice::default()
-    };
-    // The clock of a new leader may be behind the one that has seen it start.
-    let has_started = reservation.status.phase.is_some() && !reservation.status.is_ahead();
-    if reservation.starts_at.is_some_and(|start| now < start) && !has_started {
-        return advance::compute_status(cluster, reservation, choice, now);
-    }
-    if let Ok(origin) = origin {
-        choose(cluster, (reservation, &origin), &mut choice, now);
-        advance::yield_to_own_tasks(cluster, reservation, &mut choice, now);
-    }
-    build_status(reservation, &choice, now)
-}
-
 /// Keeps the previously chosen agents while they satisfy the current spec, and adds others. An agent that
 /// lacks capacity is replaced, unless the reservation is in use on that agent or was planned there.
-fn choose(
+pub(super) fn choose(
     cluster: &ReconcileContext<'_>,
     (reservation, origin): (&CachedReservation, &ReservationOrigin<'_>),
     choice: &mut ReservationChoice,
@@ -151,7 +111,7 @@ pub(super) fn candidates<'a>(
 }
 
 /// Returns false for a pool that the namespace may not use, whose existence is not its concern.
-fn is_pool_missing(cache: &ObjectCache, reservation: &CachedReservation) -> bool {
+pub(super) fn is_pool_missing(cache: &ObjectCache, reservation: &CachedReservation) -> bool {
     let pool = &reservation.pool;
     cache.pools.get(pool).is_none()
         && !cache.pools.iter().any(|other| is_within(&other.name, pool))

@@ -4,7 +4,7 @@ use stoa_manifests::condition::{self, Condition};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::recovery::RecoveryStatus;
 
-use super::report::reservation_event;
+use super::reservation_event;
 use crate::effect::EventRecord;
 use crate::model::CachedReservation;
 use crate::object_cache::object_ref;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::obstacle::ReservationObstacle;
 use crate::ledger::is_within;
-use crate::model::{CachedReservation, ObjectName};
+use crate::model::{CachedReservation, ObjectKeyExt, ObjectName};
 use crate::object_cache::ObjectCache;
 
 /// Where a reservation takes its resources from.

@@ -3,7 +3,7 @@
 use stoa_manifests::resources::{ResourceShortfall, amount_text};
 
 use crate::fairness::LimitExceeded;
-use crate::model::{ObjectKey, Period};
+use crate::model::{ObjectKey, ObjectKeyExt, Period};
 use crate::time::UnixMillis;
 use crate::txn::format_time;
 

@@ -9,6 +9,7 @@ use stoa_manifests::kinds::{PlannedAgent, ReservationStatus};
 use super::choice::ReservationChoice;
 use super::expiry::{EXPIRING, update_expiring_condition};
 use super::obstacle::ReservationObstacle;
+use super::reservation_event;
 use crate::effect::EventRecord;
 use crate::model::{CachedReservation, ObjectName};
 use crate::reconcile::ReconcileWrite;
@@ -265,25 +266,6 @@ fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> O
         format!("holds on {}", status.agents.join(", "))
     };
     Some(reservation_event(reservation, warning, reason, message))
-}
-
-/// Builds an Event about the reservation.
-pub(super) fn reservation_event(
-    reservation: &CachedReservation,
-    warning: bool,
-    reason: &'static str,
-    message: String,
-) -> EventRecord {
-    EventRecord {
-        kind: "Reservation",
-        namespace: reservation.key.namespace.to_string(),
-        name: reservation.key.name.to_string(),
-        uid: reservation.meta.uid.clone(),
-        framework: None,
-        warning,
-        reason,
-        message,
-    }
 }
 
 /// Writes the status, on condition that the reservation is unchanged.

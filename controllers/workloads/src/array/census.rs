@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use stoa_client::kind_cache::ObjectDelta;
 use stoa_manifests::kinds::{Framework, Scheduler};
 use stoa_manifests::lifecycle::TaskState;
 
 use crate::endpoint_task::EndpointTask;
-use crate::kind_store::ObjectVersions;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 
 #[derive(Debug, Default)]
 pub(super) struct TaskCensus {
     /// By the uid of their Job, and their name. Unlike an owner reference, a pilot's spec stays.
     pilots: BTreeMap<String, BTreeMap<String, Arc<EndpointTask>>>,
     /// The keys of `pilots`, by the name of their Job. A name has several after it was used again.
-    job_uids: BTreeMap<NamespacedName, BTreeSet<String>>,
+    job_uids: BTreeMap<ObjectKey, BTreeSet<String>>,
     /// The Tasks that wait for capacity, by the uid of their array. That of other Tasks is empty.
     waiting: KeyCounts,
     /// The same Tasks, by their namespace.
@@ -24,11 +24,11 @@ pub(super) struct TaskCensus {
     pending: KeyCounts,
     live: KeyCounts,
     /// The number of pilots that each array's plan in flight creates.
-    creating: BTreeMap<NamespacedName, usize>,
+    creating: BTreeMap<ObjectKey, usize>,
     /// The demand of each array that has a pending pilot, and the number of arrays with each demand.
-    demands: BTreeMap<NamespacedName, String>,
+    demands: BTreeMap<ObjectKey, String>,
     demand_counts: KeyCounts,
-    frameworks_wanting_offers: BTreeSet<NamespacedName>,
+    frameworks_wanting_offers: BTreeSet<ObjectKey>,
 }
 
 /// Counts that are not zero.
@@ -51,7 +51,7 @@ impl KeyCounts {
 }
 
 impl TaskCensus {
-    pub(super) fn on_task(&mut self, change: &ObjectVersions<EndpointTask>) {
+    pub(super) fn on_task(&mut self, change: &ObjectDelta<EndpointTask>) {
         if let Some(old) = &change.old {
             self.count(old, -1);
         }
@@ -69,7 +69,7 @@ impl TaskCensus {
             None => siblings.remove(task.name()),
         };
 
-        let job = NamespacedName::new(task.namespace(), &pilot.spec.job);
+        let job = ObjectKey::new(task.namespace(), &pilot.spec.job);
         if siblings.is_empty() {
             self.pilots.remove(&pilot.spec.job_uid);
             let mut uids = self.job_uids.remove(&job).unwrap_or_default();
@@ -98,7 +98,7 @@ impl TaskCensus {
         }
     }
 
-    pub(super) fn on_framework(&mut self, change: &ObjectVersions<Framework>) {
+    pub(super) fn on_framework(&mut self, change: &ObjectDelta<Framework>) {
         let key = change.latest().key();
         if change.new.as_deref().is_some_and(wants_offers) {
             self.frameworks_wanting_offers.insert(key);
@@ -107,7 +107,7 @@ impl TaskCensus {
         }
     }
 
-    pub(super) fn set_creating(&mut self, array: &NamespacedName, count: usize) {
+    pub(super) fn set_creating(&mut self, array: &ObjectKey, count: usize) {
         if count == 0 {
             self.creating.remove(array);
         } else {
@@ -115,7 +115,7 @@ impl TaskCensus {
         }
     }
 
-    pub(super) fn set_demand(&mut self, array: &NamespacedName, demand: Option<&str>) {
+    pub(super) fn set_demand(&mut self, array: &ObjectKey, demand: Option<&str>) {
         if let Some(old) = self.demands.remove(array) {
             self.demand_counts.add(&old, -1);
         }
@@ -139,7 +139,7 @@ impl TaskCensus {
     }
 
     /// Returns a pilot that may still run indexes of an earlier array of this name.
-    pub(super) fn predecessor(&self, job: &NamespacedName, uid: &str) -> Option<&EndpointTask> {
+    pub(super) fn predecessor(&self, job: &ObjectKey, uid: &str) -> Option<&EndpointTask> {
         let earlier = self.job_uids.get(job)?.iter().filter(|other| *other != uid);
         let mut pilots = earlier.flat_map(|other| self.pilots(other));
         pilots.find(|pilot| pilot.status.state.is_active())

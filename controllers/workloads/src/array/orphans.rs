@@ -8,7 +8,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
 use crate::job::tracking::{is_tracked, require_cached_job, tracking_patch};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// Removes the finalizer from pilots whose Job is gone, is being deleted or was replaced. They could
@@ -17,11 +17,11 @@ use crate::plan::WritePlan;
 pub(crate) struct OrphanedPilotController;
 
 /// Returns the name of the pilot's Job, if the pilot must be released.
-fn lost_job(task: &EndpointTask, cache: &WorkloadCache) -> Option<NamespacedName> {
+fn lost_job(task: &EndpointTask, cache: &WorkloadCache) -> Option<ObjectKey> {
     let spec = &task.pilot.as_ref()?.spec;
-    let key = NamespacedName::new(task.namespace(), &spec.job);
+    let key = ObjectKey::new(task.namespace(), &spec.job);
     let is_live = |job: &Job| job.uid() == spec.job_uid && !job.is_terminating();
-    (is_tracked(task) && !cache.jobs.get(&key).is_some_and(is_live)).then_some(key)
+    (is_tracked(task) && !cache.jobs.object(&key).is_some_and(is_live)).then_some(key)
 }
 
 impl WorkloadController for OrphanedPilotController {
@@ -33,7 +33,7 @@ impl WorkloadController for OrphanedPilotController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::EndpointTask(change) = change {
             let task = change.latest();
@@ -54,9 +54,9 @@ impl WorkloadController for OrphanedPilotController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        if let Some(task) = context.cache.tasks.get(key)
+        if let Some(task) = context.cache.tasks.object(key)
             && let Some(job) = lost_job(task, context.cache)
             && context.failure.is_none()
         {

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
+use stoa_client::kind_cache::ObjectDelta;
 use stoa_manifests::workload::IndexSet;
 
 use crate::controller::SyncContext;
 use crate::endpoint_task::{CachedPilot, EndpointTask};
-use crate::kind_store::ObjectVersions;
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 
@@ -48,7 +48,7 @@ impl ArrayPacing {
         self.is_unconfirmed = false;
     }
 
-    pub(super) fn on_pilot(&mut self, change: &ObjectVersions<EndpointTask>) {
+    pub(super) fn on_pilot(&mut self, change: &ObjectDelta<EndpointTask>) {
         if change.differs(|task| task.pilot.as_ref().map(|pilot| &pilot.spec)) {
             self.on_write_seen();
         }

@@ -43,7 +43,7 @@ impl<'a> IndexParents<'a> {
         cache: &'a WorkloadCache,
     ) -> Self {
         let read = |parent: IndexParent| {
-            let stored = cache.jobs.get(&job.key().sibling(&parent.job.name));
+            let stored = cache.jobs.object(&job.key().sibling(&parent.job.name));
             let stored = stored.filter(|stored| stored.uid() == parent.uid);
             let awaited = match stored {
                 Some(stored) => {

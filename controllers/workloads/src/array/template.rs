@@ -12,7 +12,7 @@ use super::results::counts_disruptions;
 use crate::cache::WorkloadCache;
 use crate::controller::short_hash;
 use crate::endpoint_task::EndpointTask;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 
 /// The annotation of a template with the files that the agent fetches into the sandbox.
 const URIS_ANNOTATION: &str = "stoa.dev/uris";
@@ -88,7 +88,7 @@ impl PilotTemplate {
         let name = task.spec.agent.as_deref().unwrap_or_default();
         cache
             .agents
-            .get(&NamespacedName::new("", name))
+            .object(&ObjectKey::new("", name))
             .is_some_and(|agent| {
                 let mut taints = agent.spec.taints.iter();
                 agent.spec.unschedulable
@@ -101,8 +101,8 @@ impl PilotTemplate {
         if taint.effect == "PreferNoSchedule" || tolerates(&self.tolerations, taint) {
             return false;
         }
-        let key = NamespacedName::new(task.namespace(), &task.spec.framework);
-        let framework = cache.frameworks.get(&key);
+        let key = ObjectKey::new(task.namespace(), &task.spec.framework);
+        let framework = cache.frameworks.object(&key);
         if framework.is_some_and(|framework| tolerates(&framework.spec.tolerations, taint)) {
             return false;
         }

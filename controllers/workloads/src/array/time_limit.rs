@@ -9,7 +9,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
 use crate::job::status::warn_of_rejection;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// It has plans of its own, so that a policy which rejects them cannot hold up the array.
@@ -43,7 +43,7 @@ impl WorkloadController for PilotTimeLimitController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::Job(job) = change
             && index_limit(job.latest()).is_some()
@@ -58,13 +58,13 @@ impl WorkloadController for PilotTimeLimitController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
         // Until the Job is edited, its pilots have the limit that they were created with.
         let job = context
             .cache
             .jobs
-            .get(key)
+            .object(key)
             .filter(|job| job.metadata.generation > Some(1));
         let Some((job, wanted)) = job.and_then(|job| Some((job, index_limit(job)?))) else {
             return plan;

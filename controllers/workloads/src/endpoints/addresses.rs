@@ -16,7 +16,7 @@ use super::selected::ready_address;
 use super::slices::SERVICE_LABEL;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// Most addresses in one status. The lowest are listed, so that most changes of agents change none.
@@ -101,7 +101,7 @@ fn publish(
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancerController {
     agents: AgentAddresses,
-    balancers: BTreeSet<NamespacedName>,
+    balancers: BTreeSet<ObjectKey>,
 }
 
 fn awaited_ports(service: &Service) -> Vec<SharedName> {
@@ -153,7 +153,7 @@ fn protocol(port: &ServicePort) -> &str {
 }
 
 fn holds_port(cache: &WorkloadCache, agent: &str, port: &ServicePort) -> bool {
-    let agent = cache.agents.get(&NamespacedName::new("", agent));
+    let agent = cache.agents.object(&ObjectKey::new("", agent));
     let held = agent.map(held_ports).unwrap_or_default();
     !held.is_empty() && held.contains(&format!("{}/{}", port.port, protocol(port)))
 }
@@ -179,7 +179,7 @@ impl WorkloadController for LoadBalancerController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         let is_relisted = self.agents.observe(change, balancer_address);
         if let ObjectChange::Agent(agent) = change
@@ -188,13 +188,13 @@ impl WorkloadController for LoadBalancerController {
             let balancers = self
                 .balancers
                 .iter()
-                .filter_map(|key| cache.services.get(key));
+                .filter_map(|key| cache.services.object(key));
             queue.extend(balancers.map(|service| service.key()));
         } else if let ObjectChange::EndpointSlice(slice) = change {
             let slice = slice.latest();
             let service = slice
                 .label(SERVICE_LABEL)
-                .and_then(|name| cache.services.get(&slice.key().sibling(name)));
+                .and_then(|name| cache.services.object(&slice.key().sibling(name)));
             queue.extend(
                 service
                     .filter(|it| is_local(it) && is_builtin_balancer(it))
@@ -214,8 +214,8 @@ impl WorkloadController for LoadBalancerController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let Some(service) = context.cache.services.get(key) else {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let Some(service) = context.cache.services.object(key) else {
             return WritePlan::default();
         };
         let mut plan = if is_builtin_balancer(service) {
@@ -362,7 +362,7 @@ fn class_patch(ingress: &Ingress, cache: &WorkloadCache) -> Option<serde_json::V
     }
     let class = cache
         .ingress_classes
-        .get(&NamespacedName::new("", ingress_class(ingress)?));
+        .object(&ObjectKey::new("", ingress_class(ingress)?));
     let alias = class_alias(class);
     (alias != ingress.annotation(CLASS_ALIAS_ANNOTATION))
         .then(|| json!({ "metadata": { "annotations": { CLASS_ALIAS_ANNOTATION: alias } } }))
@@ -377,7 +377,7 @@ impl WorkloadController for IngressStatusController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if self.agents.observe(change, ingress_address)
             || matches!(change, ObjectChange::IngressClass(class) if class.differs(|it| (&it.spec, &it.metadata.annotations)))
@@ -392,8 +392,8 @@ impl WorkloadController for IngressStatusController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let Some(ingress) = context.cache.ingresses.get(key) else {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let Some(ingress) = context.cache.ingresses.object(key) else {
             return WritePlan::default();
         };
         let mut plan = WritePlan::default();

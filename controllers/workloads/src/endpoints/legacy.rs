@@ -13,7 +13,7 @@ use super::selector_index::ServiceSelectorIndex;
 use super::slice_controller::HEADLESS_LABEL;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 const MANAGER_LABEL: &str = "endpoints.kubernetes.io/managed-by";
@@ -30,7 +30,7 @@ const ADDRESSES_MAX: usize = 1_000;
 pub(crate) struct EndpointsController {
     index: ServiceSelectorIndex,
     /// The Services that were deleted. Their Endpoints go too, even if a user made them.
-    deleted: BTreeSet<NamespacedName>,
+    deleted: BTreeSet<ObjectKey>,
 }
 
 impl WorkloadController for EndpointsController {
@@ -46,7 +46,7 @@ impl WorkloadController for EndpointsController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         self.index.observe(change, queue);
         if let ObjectChange::Endpoints(endpoints) = change {
@@ -58,11 +58,11 @@ impl WorkloadController for EndpointsController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        let stored = context.cache.endpoints.get(key);
+        let stored = context.cache.endpoints.object(key);
         let was_deleted = self.deleted.remove(key);
-        let Some(service) = context.cache.services.get(key) else {
+        let Some(service) = context.cache.services.object(key) else {
             let is_own = |it: &&Endpoints| was_deleted || it.label(MANAGER_LABEL) == Some(MANAGER);
             stored
                 .filter(is_own)
@@ -76,6 +76,7 @@ impl WorkloadController for EndpointsController {
         } else if selected::selector(service).is_some() && !service.is_terminating() {
             let wanted = desired(service, stored, context.cache);
             match stored {
+                None if context.cache.is_namespace_terminating(&key.namespace) => {}
                 None => plan.create(&wanted),
                 Some(stored) if *stored != wanted => plan.update(&wanted),
                 Some(_) => {}

@@ -18,7 +18,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 const MANAGER: &str = "mesos-dns.stoa.dev";
@@ -31,23 +31,22 @@ const RUNNING_MIN: SignedDuration = SignedDuration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct MesosNameController {
     /// The name of each running Mesos task.
-    names: BTreeMap<NamespacedName, NamespacedName>,
+    names: BTreeMap<ObjectKey, ObjectKey>,
     /// The tasks of each name.
-    tasks: BTreeMap<NamespacedName, BTreeSet<NamespacedName>>,
+    tasks: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
 }
 
 impl MesosNameController {
-    fn index(
-        &mut self,
-        key: NamespacedName,
-        cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
-    ) {
+    fn index(&mut self, key: ObjectKey, cache: &WorkloadCache, queue: &mut Vec<ObjectKey>) {
         if let Some(name) = self.names.remove(&key) {
             self.tasks.entry(name.clone()).or_default().remove(&key);
             queue.push(name);
         }
-        if let Some(name) = cache.tasks.get(&key).and_then(|task| name_of(task, cache)) {
+        if let Some(name) = cache
+            .tasks
+            .object(&key)
+            .and_then(|task| name_of(task, cache))
+        {
             self.tasks
                 .entry(name.clone())
                 .or_default()
@@ -67,14 +66,19 @@ impl WorkloadController for MesosNameController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         slices::observe(change, MANAGER, queue);
         if let ObjectChange::Pod(pod) = change {
             queue.extend(pod.both().filter_map(name_of_pod));
         } else if let ObjectChange::EndpointTask(task) = change {
             // The Task of a Pod has its host ports.
-            queue.extend(cache.pods.get(&task.latest().key()).and_then(name_of_pod));
+            queue.extend(
+                cache
+                    .pods
+                    .object(&task.latest().key())
+                    .and_then(name_of_pod),
+            );
             self.index(task.latest().key(), cache, queue);
         } else if let ObjectChange::Framework(framework) = change
             && framework.differs(|own| own.spec.mesos.as_ref().map(|info| &info["name"]))
@@ -90,7 +94,7 @@ impl WorkloadController for MesosNameController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let cache = context.cache;
         let mut groups = EndpointGroups::new();
         let mut due = None;
@@ -114,7 +118,7 @@ impl WorkloadController for MesosNameController {
         for task in tasks
             .iter()
             .flatten()
-            .filter_map(|task| cache.tasks.get(task))
+            .filter_map(|task| cache.tasks.object(task))
         {
             let named_at = task
                 .status
@@ -140,7 +144,7 @@ impl WorkloadController for MesosNameController {
         groups.retain(|_, endpoints| !endpoints.is_empty());
         let labels = [(SERVICE_LABEL, &*key.name), (MANAGER_LABEL, MANAGER)];
         let metadata = ObjectMeta {
-            namespace: Some(key.namespace.clone()),
+            namespace: Some(key.namespace.to_string()),
             labels: Some(
                 labels
                     .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -154,7 +158,7 @@ impl WorkloadController for MesosNameController {
     }
 }
 
-fn name_of(task: &EndpointTask, cache: &WorkloadCache) -> Option<NamespacedName> {
+fn name_of(task: &EndpointTask, cache: &WorkloadCache) -> Option<ObjectKey> {
     if task.status.state != TaskState::Running {
         return None;
     }
@@ -162,12 +166,12 @@ fn name_of(task: &EndpointTask, cache: &WorkloadCache) -> Option<NamespacedName>
     let name = task.discovery_name()?;
     let framework = cache
         .frameworks
-        .get(&task.key().sibling(&task.spec.framework))?;
+        .object(&task.key().sibling(&task.spec.framework))?;
     let name = task_name(name, framework.spec.mesos.as_ref()?["name"].as_str()?)?;
     Some(task.key().sibling(&format!("{name}.{DOMAIN}")))
 }
 
-fn name_of_pod(pod: &CachedPod) -> Option<NamespacedName> {
+fn name_of_pod(pod: &CachedPod) -> Option<ObjectKey> {
     let label = pod.label(NAME_LABEL)?;
     let (task, framework) = label.split_once('.')?;
     (task_name(task, framework)? == label).then(|| pod.key().sibling(&format!("{label}.{DOMAIN}")))

@@ -10,7 +10,7 @@ use super::selected::{self, EndpointGroups, ResolvedPort};
 use super::slices;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -34,7 +34,7 @@ impl WorkloadController for MirrorController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         slices::observe(change, MANAGER, queue);
         if let ObjectChange::Endpoints(endpoints) = change {
@@ -44,10 +44,10 @@ impl WorkloadController for MirrorController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let service = context.cache.services.get(key);
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let service = context.cache.services.object(key);
         let is_manual = service.is_some_and(|service| selected::selector(service).is_none());
-        let source = context.cache.endpoints.get(key).filter(|endpoints| {
+        let source = context.cache.endpoints.object(key).filter(|endpoints| {
             is_manual && !endpoints.is_terminating() && endpoints.label(SKIP_LABEL) != Some("true")
         });
         let mut plan = WritePlan::default();

@@ -15,7 +15,7 @@ use stoa_manifests::selector::selector_of;
 use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;
 use crate::endpoint_task::EndpointTask;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::pods;
 
 /// A port of a Service, with the number that it has on some endpoints.
@@ -98,8 +98,8 @@ pub(super) fn to_endpoint(
     publishes_all: bool,
     cache: &WorkloadCache,
 ) -> Endpoint {
-    let node = target.node.map(|name| NamespacedName::new("", name));
-    let zone = node.and_then(|key| cache.nodes.get(&key)?.label(ZONE_LABEL));
+    let node = target.node.map(|name| ObjectKey::new("", name));
+    let zone = node.and_then(|key| cache.nodes.object(&key)?.label(ZONE_LABEL));
     Endpoint {
         addresses: vec![target.address.to_string()],
         conditions: Some(EndpointConditions {
@@ -201,7 +201,7 @@ fn is_at_lender(cache: &WorkloadCache, node: &str) -> bool {
 }
 
 fn agent<'a>(cache: &'a WorkloadCache, name: &str) -> Option<&'a Agent> {
-    cache.agents.get(&NamespacedName::new("", name))
+    cache.agents.object(&ObjectKey::new("", name))
 }
 
 /// Returns the IPv4 address of an agent's host.
@@ -260,7 +260,7 @@ pub(super) fn pod_port(pod: &CachedPod, port: &ServicePort, cache: &WorkloadCach
     if declared.name.is_none() || pod.annotation("stoa.dev/host-ports").is_none() {
         return Some(declared.container_port);
     }
-    let mut assigned = cache.tasks.get(&pod.key())?.status.ports.iter();
+    let mut assigned = cache.tasks.object(&pod.key())?.status.ports.iter();
     let assigned = assigned.find(|assigned| assigned.name == declared.name)?;
     Some(assigned.container_port)
 }

@@ -5,7 +5,7 @@ use super::selector_index::ServiceSelectorIndex;
 use super::slices;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 const MANAGER: &str = "endpointslice-controller.k8s.io";
@@ -32,14 +32,14 @@ impl WorkloadController for SliceController {
         &mut self,
         change: &ObjectChange,
         _cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         self.index.observe(change, queue);
         slices::observe(change, MANAGER, queue);
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let service = context.cache.services.get(key);
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
+        let service = context.cache.services.object(key);
         // The garbage collector deletes or orphans the slices of a deleted Service.
         let Some(service) = service.filter(|service| !service.is_terminating()) else {
             return WritePlan::default();

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::selected::{EndpointGroups, ResolvedPort};
 use crate::cache::ObjectChange;
 use crate::controller::SyncContext;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -37,7 +37,7 @@ pub(super) fn metadata(owner: &impl ApiObject, manager: &str) -> ObjectMeta {
 }
 
 /// Queues the Service of a slice of `manager` that has changed.
-pub(super) fn observe(change: &ObjectChange, manager: &str, queue: &mut Vec<NamespacedName>) {
+pub(super) fn observe(change: &ObjectChange, manager: &str, queue: &mut Vec<ObjectKey>) {
     if let ObjectChange::EndpointSlice(slice) = change {
         let own = slice
             .both()
@@ -49,7 +49,7 @@ pub(super) fn observe(change: &ObjectChange, manager: &str, queue: &mut Vec<Name
 /// Plans the writes after which the slices of `manager` for a Service have exactly these endpoints
 /// and this metadata. A group without endpoints gets one empty slice.
 pub(super) fn sync(
-    (service, manager): (&NamespacedName, &str),
+    (service, manager): (&ObjectKey, &str),
     metadata: &ObjectMeta,
     groups: EndpointGroups,
     context: &SyncContext<'_>,

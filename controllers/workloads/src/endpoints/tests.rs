@@ -124,6 +124,38 @@ fn a_mesos_task_names_its_ports_in_its_discovery_info() {
 }
 
 #[test]
+fn a_pod_queues_its_service_only_if_an_endpoint_may_change() {
+    let mut fixture = with_service(SliceController::default(), &json!(9));
+    let with_labels = |labels: Value| {
+        let mut pod = pod(1, "True");
+        pod["metadata"]["labels"] = labels;
+        pod
+    };
+    let mut pending = pod(2, "False");
+    pending["status"] = json!({ "phase": "Pending" });
+    for (pod, is_queued) in [
+        (pending, false),
+        (pod(1, "True"), true),
+        (with_labels(json!({ "app": "web", "team": "a" })), false),
+        (with_labels(json!({ "app": "db" })), true),
+        (with_labels(json!({ "app": "web" })), true),
+    ] {
+        fixture.queued.clear();
+        fixture.put("pods", pod.clone());
+        assert_eq!(fixture.queued.contains("web"), is_queued, "{pod}");
+    }
+}
+
+#[test]
+fn no_endpoints_are_created_in_a_terminating_namespace() {
+    let mut fixture = with_service(EndpointsController::default(), &json!(9));
+    assert!(!fixture.reconcile("web").is_empty());
+    let metadata = json!({ "name": "default", "deletionTimestamp": fixture.now });
+    fixture.put("namespaces", json!({ "metadata": metadata }));
+    assert!(fixture.reconcile("web").is_empty());
+}
+
+#[test]
 fn endpoints_separate_ready_addresses_and_go_with_their_service() {
     let mut fixture = with_service(EndpointsController::default(), &json!(9));
     fixture.put("pods", pod(1, "True"));

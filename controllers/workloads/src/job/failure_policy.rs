@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
 
 use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::pods;
 
 /// The action of the first rule that matches a failed Pod.
@@ -33,8 +33,8 @@ pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &CachedPod) -> b
     if disruption.is_none_or(|condition| condition.status != "True") {
         return false;
     }
-    cache.tasks.get(&pod.key()).is_some_and(|task| {
-        let framework = NamespacedName::new(pod.namespace(), &task.spec.framework);
+    cache.tasks.object(&pod.key()).is_some_and(|task| {
+        let framework = ObjectKey::new(pod.namespace(), &task.spec.framework);
         let mut pools = cache.pools_of(&framework);
         pools.any(|pool| pool.spec.ignore_disruptions)
     })

@@ -11,7 +11,7 @@ use super::progress::is_placed;
 use super::tracking::is_tracked;
 use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 use crate::pods;
 
@@ -22,7 +22,7 @@ const BATCH_INTERVAL: SignedDuration = SignedDuration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct RunningJob {
     /// The Pods that a plan may depend on, and those that have changed since the last plan.
-    relevant: BTreeSet<NamespacedName>,
+    relevant: BTreeSet<ObjectKey>,
     /// When the last plan with writes was made, unless that deleted Pods.
     written_at: Option<Timestamp>,
 }
@@ -36,7 +36,7 @@ impl RunningJob {
         }
     }
 
-    pub(super) fn on_pod_change(&mut self, pod: NamespacedName) {
+    pub(super) fn on_pod_change(&mut self, pod: ObjectKey) {
         self.relevant.insert(pod);
     }
 
@@ -55,7 +55,7 @@ impl RunningJob {
         let is_own = |pod: &&CachedPod| pod.controller().is_some_and(|it| it.uid == job.uid());
         let mut pods = Vec::with_capacity(self.relevant.len());
         self.relevant.retain(|key| {
-            let pod = cache.pods.get(key).filter(is_own);
+            let pod = cache.pods.object(key).filter(is_own);
             pods.extend(pod);
             pod.is_some()
         });

@@ -7,7 +7,7 @@ use stoa_manifests::bundle::{TransactionGuard, TransactionTarget};
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 pub(super) const FINALIZER: &str = stoa_manifests::workload::JOB_FINALIZER;
@@ -22,7 +22,7 @@ pub(crate) fn is_tracked(pod: &impl ApiObject) -> bool {
 fn has_unfinished_job(pod: &CachedPod, cache: &WorkloadCache) -> bool {
     let job = pod
         .controller_key::<Job>()
-        .and_then(|key| cache.jobs.get(&key));
+        .and_then(|key| cache.jobs.object(&key));
     let both = job.zip(pod.controller());
     both.is_some_and(|(job, owner)| job.uid() == owner.uid && !super::is_finished(job))
 }
@@ -45,18 +45,14 @@ pub(crate) fn tracking_patch(object: &impl ApiObject, wanted: bool) -> Value {
 
 /// Makes the plan fail unless the Job of this name is as the cache shows it, or as absent. The cache
 /// may show a Pod or a pilot before its Job.
-pub(crate) fn require_cached_job(
-    plan: &mut WritePlan,
-    key: &NamespacedName,
-    cache: &WorkloadCache,
-) {
-    if let Some(job) = cache.jobs.get(key) {
+pub(crate) fn require_cached_job(plan: &mut WritePlan, key: &ObjectKey, cache: &WorkloadCache) {
+    if let Some(job) = cache.jobs.object(key) {
         return plan.require(job);
     }
     plan.guards
         .push(TransactionGuard::Absent(TransactionTarget {
-            name: key.name.clone(),
-            namespace: Some(key.namespace.clone()),
+            name: key.name.to_string(),
+            namespace: Some(key.namespace.to_string()),
             ..Job::default().target()
         }));
 }
@@ -75,11 +71,11 @@ impl WorkloadController for UntrackedPodController {
         &mut self,
         change: &ObjectChange,
         cache: &WorkloadCache,
-        queue: &mut Vec<NamespacedName>,
+        queue: &mut Vec<ObjectKey>,
     ) {
         if let ObjectChange::Pod(pod) = change {
             // A new leader would otherwise queue every Pod ahead of a new Job.
-            let pod = pod.latest();
+            let pod = &**pod.latest();
             queue.extend((is_tracked(pod) && !has_unfinished_job(pod, cache)).then(|| pod.key()));
         } else if let ObjectChange::Job(change) = change
             && change.differs(super::is_finished)
@@ -90,9 +86,9 @@ impl WorkloadController for UntrackedPodController {
         }
     }
 
-    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+    fn reconcile(&mut self, key: &ObjectKey, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        let pod = context.cache.pods.get(key);
+        let pod = context.cache.pods.object(key);
         let Some(pod) = pod.filter(|pod| is_tracked(*pod) && context.failure.is_none()) else {
             return plan;
         };
@@ -102,7 +98,7 @@ impl WorkloadController for UntrackedPodController {
             }
             let is_over = |job: &Job| super::is_finished(job) && super::is_managed(job);
             let job_key = key.sibling(&owner.name);
-            let job = context.cache.jobs.get(&job_key);
+            let job = context.cache.jobs.object(&job_key);
             if job.is_some_and(|job| job.uid() == owner.uid && !is_over(job)) {
                 return plan;
             }

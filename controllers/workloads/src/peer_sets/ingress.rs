@@ -10,7 +10,7 @@ use stoa_manifests::selector::matches_labels;
 use stoa_manifests::subnet::{Ipv4Range, Subnet};
 
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 
 /// Where the Ingress connects from.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ impl<'a> IngressPeer<'a> {
     pub(super) fn new(sources: &'a IngressSources, cache: &'a WorkloadCache) -> Self {
         let names = cache.ingress_classes.all().filter_map(parameters_name);
         let used =
-            names.filter_map(|name| cache.ingress_parameters.get(&NamespacedName::new("", name)));
+            names.filter_map(|name| cache.ingress_parameters.object(&ObjectKey::new("", name)));
         let mut identities =
             Vec::from_iter(used.filter_map(|parameters| parameters.spec.identity.clone()));
         let has_explicit_identity = !identities.is_empty();
@@ -109,7 +109,7 @@ impl<'a> IngressPeer<'a> {
     }
 
     fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {
-        match self.cache.namespaces.get(&NamespacedName::new("", name)) {
+        match self.cache.namespaces.object(&ObjectKey::new("", name)) {
             Some(namespace) => namespace.labels().clone(),
             None => [("kubernetes.io/metadata.name".to_owned(), name.to_owned())].into(),
         }

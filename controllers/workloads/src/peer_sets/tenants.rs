@@ -9,18 +9,18 @@ use stoa_manifests::kinds::tenant::{self, OUTSIDE_TENANTS, SHARED_PEER_SET};
 use super::{address, is_active, to_text, with_address};
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::endpoint_task::EndpointTask;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 
 /// Knows when the shared PeerSet is needed, and when it is out of date.
 #[derive(Debug, Default)]
 pub(super) struct SharedPeers {
     /// The policies that use its addresses. Without any, it lists none.
-    users: BTreeSet<NamespacedName>,
+    users: BTreeSet<ObjectKey>,
 }
 
-pub(super) fn key() -> NamespacedName {
-    NamespacedName::new(SHARED_PEER_SET.0, SHARED_PEER_SET.1)
+pub(super) fn key() -> ObjectKey {
+    ObjectKey::new(SHARED_PEER_SET.0, SHARED_PEER_SET.1)
 }
 
 impl SharedPeers {
@@ -49,8 +49,8 @@ impl SharedPeers {
         {
             return false;
         }
-        let namespace = NamespacedName::new("", task.latest().namespace());
-        let namespace = cache.namespaces.get(&namespace);
+        let namespace = ObjectKey::new("", task.latest().namespace());
+        let namespace = cache.namespaces.object(&namespace);
         namespace.is_none_or(|namespace| !is_tenant(namespace))
     }
 
@@ -66,10 +66,10 @@ impl SharedPeers {
 
         let key = key();
         let mut plan = WritePlan::default();
-        match cache.peer_sets.get(&key) {
+        match cache.peer_sets.object(&key) {
             None if wanted != PeerSetSpec::default() => {
                 let mut set = PeerSet::new(&key.name, wanted);
-                set.metadata.namespace = Some(key.namespace);
+                set.metadata.namespace = Some(key.namespace.into());
                 plan.create(&set);
             }
             Some(stored) if stored.spec != wanted => plan.update(&PeerSet {

@@ -6,7 +6,7 @@ use stoa_manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::pods;
 
 fn is_ending(agent: &Agent) -> bool {
@@ -23,7 +23,7 @@ pub(super) fn observe(
     change: &ObjectChange,
     cache: &WorkloadCache,
     kind: &str,
-    queue: &mut Vec<NamespacedName>,
+    queue: &mut Vec<ObjectKey>,
 ) {
     let ObjectChange::Agent(agent) = change else {
         return;
@@ -35,7 +35,7 @@ pub(super) fn observe(
     let name = Some(agent.latest().name());
     for pod in cache.pods.all().filter(|pod| pods::node_name(pod) == name) {
         let owner = pod.controller().filter(|owner| owner.kind == kind);
-        queue.extend(owner.map(|owner| NamespacedName::new(pod.namespace(), &owner.name)));
+        queue.extend(owner.map(|owner| ObjectKey::new(pod.namespace(), &owner.name)));
     }
 }
 
@@ -49,8 +49,8 @@ pub(super) fn take_leaving<'a>(
         return Vec::new();
     }
     let is_leaving = |pod: &mut &CachedPod| {
-        let key = pods::node_name(pod).map(|name| NamespacedName::new("", name));
-        key.is_some_and(|key| cache.agents.get(&key).is_some_and(is_ending))
+        let key = pods::node_name(pod).map(|name| ObjectKey::new("", name));
+        key.is_some_and(|key| cache.agents.object(&key).is_some_and(is_ending))
     };
     active.extract_if(.., is_leaving).collect()
 }
@@ -58,8 +58,8 @@ pub(super) fn take_leaving<'a>(
 /// Whether the owner's Deployment has the strategy `Recreate`.
 fn forbids_overlap(owner: &impl ApiObject, cache: &WorkloadCache) -> bool {
     let strategy = || {
-        let key = NamespacedName::new(owner.namespace(), &owner.controller()?.name);
-        let spec = cache.deployments.get(&key)?.spec.as_ref()?;
+        let key = ObjectKey::new(owner.namespace(), &owner.controller()?.name);
+        let spec = cache.deployments.object(&key)?.spec.as_ref()?;
         spec.strategy.as_ref()?.type_.as_deref()
     };
     strategy() == Some("Recreate")

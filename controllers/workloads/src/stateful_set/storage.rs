@@ -17,7 +17,7 @@ use super::StatefulSetSync;
 use crate::cached_pod::CachedPod;
 use crate::claims;
 use crate::controller::BATCH_MAX;
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::{ApiObject, ObjectKey};
 use crate::plan::WritePlan;
 use crate::replicas::PodBatch;
 
@@ -29,23 +29,23 @@ impl<'a> StatefulSetSync<'a> {
     fn claim_keys(
         &self,
         pod: &str,
-    ) -> impl Iterator<Item = (&'a PersistentVolumeClaim, NamespacedName)> {
+    ) -> impl Iterator<Item = (&'a PersistentVolumeClaim, ObjectKey)> {
         let templates = self.spec.volume_claim_templates.iter().flatten();
         templates.map(move |template| {
             let name = claim_name(template, pod);
-            (template, NamespacedName::new(self.set.namespace(), &name))
+            (template, ObjectKey::new(self.set.namespace(), &name))
         })
     }
 
     fn existing_claims(&self, pod: &str) -> impl Iterator<Item = &'a PersistentVolumeClaim> {
         let cached = &self.context.cache.claims;
         self.claim_keys(pod)
-            .filter_map(move |(_, key)| cached.get(&key))
+            .filter_map(move |(_, key)| cached.object(&key))
     }
 
     fn missing_claims(&self, pod: &str) -> Vec<PersistentVolumeClaim> {
         let keys = self.claim_keys(pod);
-        let missing = keys.filter(|(_, key)| self.context.cache.claims.get(key).is_none());
+        let missing = keys.filter(|(_, key)| self.context.cache.claims.object(key).is_none());
         let new_claims = missing.map(|(template, key)| {
             let mut metadata = template.metadata.clone();
             let selected = self.spec.selector.match_labels.clone().unwrap_or_default();

@@ -8,7 +8,7 @@ fn creations(count: usize) -> Vec<SentWrite> {
     let write = |_| SentWrite {
         verb: TransactionVerb::Create,
         resource: "pods".to_owned(),
-        key: NamespacedName::default(),
+        key: ObjectKey::default(),
         uid: None,
         revision: 0,
     };
@@ -29,13 +29,18 @@ fn next(queue: &mut SyncQueue, revision: u64, now: Timestamp) -> Option<SyncKey>
     queue.pop(SyncLane::Admitted, "")
 }
 
+fn queue_after_popping(key: &SyncKey, now: Timestamp) -> SyncQueue {
+    let mut queue = SyncQueue::default();
+    queue.mark(key.clone());
+    assert_eq!(next(&mut queue, 0, now).as_ref(), Some(key));
+    queue
+}
+
 #[test]
 fn a_key_waits_until_the_cache_shows_its_writes() {
-    let (mut queue, key, now) = (
-        SyncQueue::default(),
-        SyncKey::default(),
-        Timestamp::UNIX_EPOCH,
-    );
+    let now = Timestamp::UNIX_EPOCH;
+    let key = SyncKey::default();
+    let mut queue = queue_after_popping(&key, now);
     queue.on_planned(&key, None, true, now);
     queue.mark(key.clone());
     assert_eq!(next(&mut queue, 9, now), None);
@@ -49,11 +54,9 @@ fn a_key_waits_until_the_cache_shows_its_writes() {
 
 #[test]
 fn a_quota_shrinks_the_batch_and_then_starts_a_backoff() {
-    let (mut queue, key, now) = (
-        SyncQueue::default(),
-        SyncKey::default(),
-        Timestamp::UNIX_EPOCH,
-    );
+    let now = Timestamp::UNIX_EPOCH;
+    let key = SyncKey::default();
+    let mut queue = queue_after_popping(&key, now);
     queue.on_planned(&key, None, true, now);
     queue.on_rejected(&key, &creations(100), rejection(403, 2), now);
     assert!(next(&mut queue, 0, now).is_some());
@@ -73,11 +76,9 @@ fn a_quota_shrinks_the_batch_and_then_starts_a_backoff() {
 
 #[test]
 fn a_conflict_is_retried_soon_and_is_no_failure() {
-    let (mut queue, key, now) = (
-        SyncQueue::default(),
-        SyncKey::default(),
-        Timestamp::UNIX_EPOCH,
-    );
+    let now = Timestamp::UNIX_EPOCH;
+    let key = SyncKey::default();
+    let mut queue = queue_after_popping(&key, now);
     queue.on_planned(&key, None, true, now);
     queue.on_rejected(&key, &creations(1), rejection(409, 0), now);
     assert_eq!(next(&mut queue, 0, now), None);
@@ -89,7 +90,12 @@ fn a_conflict_is_retried_soon_and_is_no_failure() {
 fn keys_keep_their_order_across_namespaces() {
     let mut queue = SyncQueue::default();
     for (namespace, name) in [("y", "a"), ("x", "b"), ("y", "c"), ("y", "d"), ("x", "e")] {
-        queue.mark((0, NamespacedName::new(namespace, name)));
+        queue.mark((0, ObjectKey::new(namespace, name)));
+        queue.release(
+            &WorkloadCache::default(),
+            &BTreeMap::new(),
+            Timestamp::UNIX_EPOCH,
+        );
     }
     let popped = std::iter::from_fn(|| {
         let first = queue
@@ -98,5 +104,8 @@ fn keys_keep_their_order_across_namespaces() {
             .to_owned();
         queue.pop(SyncLane::Admitted, &first)
     });
-    assert_eq!(String::from_iter(popped.map(|key| key.1.name)), "abcde");
+    assert_eq!(
+        String::from_iter(popped.map(|key| key.1.name.to_string())),
+        "abcde"
+    );
 }

@@ -86,13 +86,13 @@ impl NetworkRestrictions {
     /// Returns `None` if they are unknown.
     pub(super) fn snapshot(&self) -> Option<SavedRestrictions> {
         let state = self.state.borrow();
-        let records = |one: &Reflector<Vec<String>>| one.records().clone().into_iter().collect();
+        let records = |one: &Reflector<Vec<String>>| one.records().to_vec();
         (state.is_usable()).then(|| SavedRestrictions(state.all().map(records)))
     }
 
     /// Also starts the watches, which replace this content.
     pub(super) fn restore(&self, saved: SavedRestrictions) {
-        let [policies, pod_ranges, service_ranges] = saved.0.map(FromIterator::from_iter);
+        let [policies, pod_ranges, service_ranges] = saved.0;
         self.state.send_modify(|all| {
             all.policies.replace(policies);
             all.pod_ranges.replace(pod_ranges);
@@ -133,7 +133,7 @@ impl NetworkRestrictions {
             let own = all
                 .policies
                 .records()
-                .range((namespace.to_owned(), String::new())..);
+                .iter_from((namespace.to_owned(), String::new()));
             !own.take_while(|(key, _)| key.0 == namespace)
                 .any(|(_, types)| types.iter().any(|it| it == direction))
         };

@@ -15,7 +15,8 @@ use super::fit::BookingFit;
 use super::handover::StayingTask;
 use crate::evict::{EvictionCause, evicted_together};
 use crate::model::{
-    CachedAgent, CachedReservation, CachedTask, OFFER_LEAD, ObjectKey, Period, sum_scalars,
+    CachedAgent, CachedReservation, CachedTask, OFFER_LEAD, ObjectKey, ObjectKeyExt, Period,
+    sum_scalars,
 };
 use crate::object_cache::VictimRank;
 use crate::reconcile::pending_evictions::PendingEvictions;

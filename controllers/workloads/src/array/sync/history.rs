@@ -14,7 +14,7 @@ use crate::plan::WritePlan;
 /// Returns the stored head, or a new one, which has no uid.
 pub(super) fn head(job: &Job, deleted: Option<&RunHistory>, cache: &WorkloadCache) -> RunHistory {
     let name = RunHistory::job_head_name(job.name(), job.uid());
-    if let Some(head) = cache.run_histories.get(&job.key().sibling(&name)) {
+    if let Some(head) = cache.run_histories.object(&job.key().sibling(&name)) {
         return head.clone();
     }
     let mut head = RunHistory::job_head(job.namespace(), job.name(), job.uid());
