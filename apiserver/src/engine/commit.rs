@@ -2,6 +2,7 @@
 //! each it writes. Also recovers the result of an earlier attempt with the same request id.
 
 use bytes::Bytes;
+use futures::future::join_all;
 use stoa_objects::status::StatusError;
 use stoa_registry::ids::IdSequence;
 use stoa_registry::staged_txn::StagedTxn;
@@ -101,20 +102,34 @@ impl ApiEngine {
             return Err(failure);
         }
         let ids = IdSequence::new(job.request.seed);
-        for attempt in 0..u32::MAX {
-            // The guard always fails, so this lookup writes nothing.
+        let look_up = |attempt| {
+            // The guard always fails, so this writes nothing. The id is then used, and an attempt
+            // that is still under way cannot commit with it.
             let mut txn = empty_txn(ids.request_id(attempt), job.request.stamp_ms());
             txn.guards.push(TxnGuard::Exists(Bytes::from_static(NEVER)));
-            match self.store.txn(txn).await? {
-                TxnOutcome::Applied {
-                    revision,
-                    revisions,
-                } => return Ok(self.earlier_results(job, (revision, &revisions), &[])),
-                TxnOutcome::Refused { guard: 0, .. } if attempt >= FIRST_MARKED_ATTEMPT => break,
-                TxnOutcome::Refused { .. } => {}
+            self.store.txn(txn)
+        };
+
+        // Every rejected transaction of a controller gets here, and needs all lookups up to the first
+        // marked one. Sent together, they share an entry of the log and a sync.
+        let mut attempts = 0..=FIRST_MARKED_ATTEMPT;
+        loop {
+            let next = attempts.end() + 1;
+            let mut is_unused = false;
+            for outcome in join_all(attempts.map(look_up)).await {
+                match outcome? {
+                    TxnOutcome::Applied {
+                        revision,
+                        revisions,
+                    } => return Ok(self.earlier_results(job, (revision, &revisions), &[])),
+                    TxnOutcome::Refused { guard, .. } => is_unused = guard == 0,
+                }
             }
+            if is_unused {
+                return Err(failure);
+            }
+            attempts = next..=next;
         }
-        Err(failure)
     }
 
     /// Rebuilds the result of an earlier attempt by planning on the state before it, because the
