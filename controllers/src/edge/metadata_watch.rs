@@ -111,16 +111,21 @@ async fn watch_type(
     watch::watch_kind(feed, wrap, inbox, BATCH_DELAY).await;
 }
 
-/// Returns every resource type that supports list, watch and delete, sorted.
+/// Returns every resource type that supports list, watch and delete, sorted. Events are left out, as
+/// in Kubernetes: they are the most frequent writes, and they expire.
 async fn resource_types(client: &Client) -> Result<Vec<Arc<ResourceType>>, Error> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let resources = discovery
         .groups()
         .flat_map(kube::discovery::ApiGroup::resources_by_stability);
-    let fit = resources.filter(|(_, capabilities)| {
-        [verbs::LIST, verbs::WATCH, verbs::DELETE]
-            .iter()
-            .all(|verb| capabilities.supports_operation(verb))
+    let fit = resources.filter(|(resource, capabilities)| {
+        let is_event =
+            resource.plural == "events" && matches!(&*resource.group, "" | "events.k8s.io");
+        let needed = [verbs::LIST, verbs::WATCH, verbs::DELETE];
+        !is_event
+            && needed
+                .iter()
+                .all(|verb| capabilities.supports_operation(verb))
     });
     let mut resource_types: Vec<_> = fit
         .map(|(resource, capabilities)| {
