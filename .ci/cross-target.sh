@@ -21,6 +21,5 @@ use_conda_forge() {
 # A check links nothing, so it needs neither C code nor optimised build scripts and macros.
 check_types() {
   export "CC_${triple//-/_}=true" "AR_${triple//-/_}=true"
-  exec cargo check --config profile.dev.package.ring.opt-level=0 --config profile.dev.package.serde_json.opt-level=0 \
-    "${flags[@]}" "$@"
+  exec cargo check --config profile.dev.package.serde_json.opt-level=0 "${flags[@]}" "$@"
 }

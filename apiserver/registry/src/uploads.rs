@@ -110,7 +110,7 @@ pub fn key(namespace: &str, name: &str) -> Bytes {
     keys::object(GROUP, PLURAL, Some(namespace), name)
 }
 
-/// Returns the SHA-256 in lowercase hexadecimal. `ring` is fast in a debug build too.
+/// Returns the SHA-256 in lowercase hexadecimal. aws-lc-rs is fast in a debug build too.
 #[must_use]
 pub fn sha256(bytes: &[u8]) -> String {
     base16ct::lower::encode_string(digest(&SHA256, bytes).as_ref())

@@ -1,10 +1,10 @@
 //! Issues and verifies service account tokens, and publishes the public keys (JWKS) that others
 //! verify them with.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use jsonwebtoken::Algorithm;
 use serde_json::{Value, json};
 use stoa_objects::metadata;
 use stoa_registry::kinds::secret::token::contains_token;
@@ -250,9 +250,15 @@ impl Issuer {
         json!({"keys": all.collect::<Vec<_>>()})
     }
 
-    fn algorithms(&self) -> BTreeSet<&'static str> {
+    fn algorithms(&self) -> Vec<Algorithm> {
         let keys = self.keys();
-        self.signers(&keys).map(Signer::algorithm).collect()
+        let mut algorithms = Vec::new();
+        for algorithm in self.signers(&keys).map(Signer::algorithm) {
+            if !algorithms.contains(&algorithm) {
+                algorithms.push(algorithm);
+            }
+        }
+        algorithms
     }
 }
 
@@ -348,7 +354,6 @@ mod tests {
         let public = aws_lc_rs::signature::EcdsaKeyPair::from_pkcs8(
             &aws_lc_rs::signature::ECDSA_P256_SHA256_FIXED_SIGNING,
             &old,
-            &aws_lc_rs::rand::SystemRandom::new(),
         );
         let public = aws_lc_rs::signature::KeyPair::public_key(&public.unwrap())
             .as_ref()

@@ -3,10 +3,8 @@
 use aws_lc_rs::hmac;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, PKCS_RSA_SHA256, RsaKeySize,
 };
-use rsa::PrivateKey;
-use rsa::pkcs8::EncodePrivateKey;
 
 use super::CertAndKey;
 
@@ -26,11 +24,14 @@ pub(crate) struct FrontProxyCerts {
 
 /// Generates a key for a kubeconfig. Java's clients read no elliptic key without a further library.
 pub(super) fn generate_rsa() -> Result<KeyPair, rcgen::Error> {
-    let key = PrivateKey::new(&mut rsa::rand_core::UnwrapErr(getrandom::SysRng), 2_048).ok();
-    let der = key
-        .and_then(|key| key.to_pkcs8_der().ok())
-        .ok_or(rcgen::Error::KeyGenerationUnavailable)?;
-    KeyPair::try_from(der.as_bytes())
+    KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048)
+}
+
+/// Returns an Ed25519 key in PKCS#8. The same secret and purpose always yield the same key.
+pub(crate) fn derive_ed25519(secret: &[u8], purpose: &str) -> Vec<u8> {
+    let secret = hmac::Key::new(hmac::HMAC_SHA256, secret);
+    let seed = hmac::sign(&secret, purpose.as_bytes());
+    [ED25519_PREFIX, seed.as_ref()].concat()
 }
 
 impl FrontProxyCerts {
@@ -38,13 +39,10 @@ impl FrontProxyCerts {
     /// certificates, and a rotation of the CA replaces them.
     pub(crate) fn derive(ca_key: &str) -> Result<Self, rcgen::Error> {
         let prepare = |name: &str| {
-            let seed = hmac::sign(
-                &hmac::Key::new(hmac::HMAC_SHA256, ca_key.trim().as_bytes()),
-                name.as_bytes(),
-            );
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);
-            KeyPair::try_from([ED25519_PREFIX, seed.as_ref()].concat()).map(|key| (key, params))
+            KeyPair::try_from(derive_ed25519(ca_key.trim().as_bytes(), name))
+                .map(|key| (key, params))
         };
         let (ca_key, mut ca) = prepare("front-proxy-ca")?;
         let (key, mut client) = prepare(FRONT_PROXY_NAME)?;

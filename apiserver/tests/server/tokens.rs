@@ -3,7 +3,6 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rsa::pkcs8::EncodePrivateKey;
 use serde_json::{Value, json};
 use stoa_apiserver::authn::jws::Signer;
 use stoa_apiserver::pki::ClusterCa;
@@ -388,9 +387,7 @@ async fn outsiders_verify_a_token_after_the_issuer_and_its_key_have_changed() {
     let server = TestApiServer::start().await;
     created(&server.admin().await, ACCOUNTS, account("a")).await;
     let old = token(&server.admin().await, "a", json!({})).await;
-    let key =
-        rsa::PrivateKey::new(&mut rsa::rand_core::UnwrapErr(getrandom::SysRng), 2_048).unwrap();
-    let key = rcgen::KeyPair::try_from(key.to_pkcs8_der().unwrap().as_bytes()).unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
     let server = TestApiServer::with_options(server.stop().await, |options| {
         let before = std::mem::replace(&mut options.service_account_issuer, "https://new".into());
         options.issuer_options.other_urls = vec![before];
