@@ -1,14 +1,6 @@
 //! The wall clock and random numbers. No other file in this crate reads either directly.
 
-use std::cell::RefCell;
-
-use http::HeaderValue;
 use jiff::Timestamp;
-
-thread_local! {
-    /// The last formatted date and the Unix second that it is for.
-    static DATE: RefCell<(u64, HeaderValue)> = const { RefCell::new((0, HeaderValue::from_static(""))) };
-}
 
 /// The wall clock.
 #[expect(
@@ -40,18 +32,4 @@ pub(crate) fn seed() -> u128 {
 )]
 pub(crate) fn random_u32() -> u32 {
     rand::random()
-}
-
-/// The value of the HTTP `Date` header. Formatted at most once a second.
-pub(crate) fn date() -> HeaderValue {
-    let now = now();
-    let second = u64::try_from(now.as_second()).unwrap_or(0);
-    DATE.with_borrow_mut(|(made, date)| {
-        if *made != second {
-            let text = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-            *date = HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
-            *made = second;
-        }
-        date.clone()
-    })
 }

@@ -2,10 +2,11 @@
 
 pub(crate) mod agent_client;
 pub(crate) mod compress;
+mod connection_handler;
 pub(crate) mod connection_limits;
 pub(crate) mod deadline_body;
 mod drained_body;
-pub(crate) mod http2;
+mod http2;
 pub(crate) mod in_process_client;
 pub(crate) mod join_client;
 pub(crate) mod list_response;
@@ -13,6 +14,7 @@ pub(crate) mod listener;
 pub(crate) mod negotiate;
 pub(crate) mod request_body;
 pub(crate) mod request_info;
+pub(crate) mod request_origin;
 pub(crate) mod response;
 pub(crate) mod socket_fetch;
 pub(crate) mod tunnels;

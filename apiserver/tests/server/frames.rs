@@ -124,6 +124,16 @@ impl RawH2Connection {
             .expect("a frame, or the end")
     }
 
+    /// The next frame of this kind.
+    pub(crate) async fn next_of(&mut self, kind: u8) -> ReceivedH2Frame {
+        loop {
+            let frame = self.next().await.expect("the connection goes on");
+            if frame.kind == kind {
+                return frame;
+            }
+        }
+    }
+
     /// All the data of this stream, until it or the connection has ended.
     pub(crate) async fn until_end(&mut self, stream: u32) -> Vec<u8> {
         let mut data = Vec::new();

@@ -6,8 +6,8 @@
 //! request. Requests are cheap to encode, and responses are discarded once their status is known.
 
 mod agents;
+mod client;
 mod fan_out;
-mod http2_client;
 mod kube;
 mod limits;
 mod load;
@@ -24,7 +24,7 @@ use stoa_harness::{ClusterConfig, TestCluster, TestError, TestResult, host};
 pub use kube::KubeBinaries;
 pub use table::{ApiBenchRow, rows};
 
-use http2_client::{BenchDialer, BenchRequest, JSON};
+use client::{BenchDialer, BenchRequest, JSON};
 use kube::KubeApiServer;
 
 /// Benchmark results, keyed by row name.

@@ -7,7 +7,6 @@
 mod apply;
 mod cel;
 mod decode;
-mod http2;
 mod patch;
 mod select;
 
@@ -45,10 +44,6 @@ pub(crate) const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "cel",
         feed: cel::feed,
-    },
-    FuzzTarget {
-        name: "http2",
-        feed: http2::feed,
     },
     FuzzTarget {
         name: "selector",

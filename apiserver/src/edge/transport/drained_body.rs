@@ -1,5 +1,6 @@
-//! The body of an HTTP/1 request that is read to its end even if the handler rejects the request. hyper would
-//! otherwise close the connection without notice, and the client's next request would get no response.
+//! The body of a request that is read to its end even if the handler rejects the request. hyper would otherwise close
+//! an HTTP/1 connection without notice, so that the client's next request gets no response. In HTTP/2 it would reset
+//! the stream, which curl reports as a failure.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,7 +12,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
-/// The connection of a larger rest is closed.
+/// A larger rest is not read.
 const DRAINED_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct DrainedBody {

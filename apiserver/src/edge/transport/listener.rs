@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use axum::body::Body;
 use futures::FutureExt;
-use http::header::UPGRADE;
-use hyper::body::Incoming;
+use http::header::{EXPECT, UPGRADE};
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
 use stoa_client::clock::{explain_validity_error, is_expired_alert};
-use stoa_http2::request::HEADER_LIST_BYTES_MAX;
 use stoa_log_throttle::LogThrottle;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -29,14 +28,16 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::connection_handler::ConnectionHandler;
 use super::connection_limits::{UnauthenticatedConnections, UnauthenticatedSlot};
 use super::drained_body::DrainedBody;
-use super::http2::{self, ConnectionHandler, ConnectionTimeouts};
+use super::http2::{self, HEADER_BYTES_MAX};
+use super::request_origin::RequestOrigin;
 use super::socket_fetch;
 use super::upgrade::{ClientStream, ConnectionLease, UpgradableConnection};
 use super::write_coalescing::CoalescingStream;
-use crate::edge::context::ApiLimits;
-use crate::edge::pipeline::{ApiHandler, RequestOrigin};
+use crate::edge::options::ApiLimits;
+use crate::edge::pipeline::ApiHandler;
 use crate::pki::{ClientRefusal, RefusedClient};
 
 /// Backoff after a failed accept. The usual cause is running out of file descriptors.
@@ -71,47 +72,24 @@ impl ApiListener {
             api,
             limits,
         } = self;
-        let permits = Arc::new(Semaphore::new(limits.connections));
-        let unauthenticated = UnauthenticatedConnections::new(limits.unauthenticated);
         let acceptor = Arc::new(ConnectionAcceptor {
             acceptor: TlsAcceptor::from(tls),
+            permits: Arc::new(Semaphore::new(limits.connections)),
+            unauthenticated: UnauthenticatedConnections::new(limits.unauthenticated),
             api,
             limits,
             shutdown,
             tasks: TaskTracker::new(),
             last_logged: Mutex::new(None),
         });
-        let acceptor = &acceptor;
-        let permits = &permits;
-        let unauthenticated = &unauthenticated;
-        let listeners = [(tcp, true)].into_iter().chain(console.zip(Some(false)));
-        let loops = listeners.map(|(tcp, is_tls)| async move {
-            let mut failure_log = LogThrottle::new();
-            while let Some((stream, peer, permit)) =
-                accept(&tcp, permits, &acceptor.shutdown, &mut failure_log).await
-            {
-                let Some(slot) = unauthenticated.try_acquire(peer.ip()) else {
-                    tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
-                    continue;
-                };
-                // Without `TCP_NODELAY`, small responses would wait for a full packet.
-                let _best_effort = stream.set_nodelay(true);
-                #[cfg(target_os = "linux")]
-                let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-                let lease = ConnectionLease {
-                    permit: Arc::new(permit),
-                    tasks: acceptor.tasks.clone(),
-                };
-                let own = Arc::clone(acceptor);
-let tasks = &acceptor.tasks;
-                if is_tls {
-tasks.spawn(own.handshake(stream, (peer, slot), lease))
-} else {
-tasks.spawn(own.serve_plain_http(stream, (peer, slot), lease))
-};
+        let serve_console = async {
+            if let Some(console) = &console {
+                let serve = ConnectionAcceptor::serve_plain_http;
+                acceptor.accept_all(console, serve).await;
             }
-        });
-        futures::future::join_all(loops.collect::<Vec<_>>()).await;
+        };
+        let serve_api = acceptor.accept_all(&tcp, ConnectionAcceptor::handshake);
+        tokio::join!(serve_api, serve_console);
         acceptor.tasks.close();
         acceptor.tasks.wait().await;
     }
@@ -153,8 +131,17 @@ async fn accept(
     }
 }
 
+/// A new connection's address, and its places under the limits.
+struct AcceptedClient {
+    peer: SocketAddr,
+    slot: UnauthenticatedSlot,
+    lease: ConnectionLease,
+}
+
 struct ConnectionAcceptor {
     acceptor: TlsAcceptor,
+    permits: Arc<Semaphore>,
+    unauthenticated: UnauthenticatedConnections,
     api: ApiHandler,
     limits: ApiLimits,
     shutdown: CancellationToken,
@@ -164,14 +151,37 @@ struct ConnectionAcceptor {
 }
 
 impl ConnectionAcceptor {
+    /// Spawns `serve` for each connection, until the shutdown.
+    async fn accept_all<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        tcp: &TcpListener,
+        serve: fn(Arc<Self>, TcpStream, AcceptedClient) -> F,
+    ) {
+        let mut failure_log = LogThrottle::new();
+        while let Some((stream, peer, permit)) =
+            accept(tcp, &self.permits, &self.shutdown, &mut failure_log).await
+        {
+            let Some(slot) = self.unauthenticated.try_acquire(peer.ip()) else {
+                tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
+                continue;
+            };
+
+            // Without `TCP_NODELAY`, small responses would wait for a full packet.
+            let _best_effort = stream.set_nodelay(true);
+            #[cfg(target_os = "linux")]
+            let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+            let lease = ConnectionLease {
+                permit: Arc::new(permit),
+                tasks: self.tasks.clone(),
+            };
+            let client = AcceptedClient { peer, slot, lease };
+            self.tasks.spawn(serve(Arc::clone(self), stream, client));
+        }
+    }
+
     /// Performs the TLS handshake and spawns a task for the connection. The task is as small as the
     /// protocol allows.
-    async fn handshake(
-        self: Arc<Self>,
-        stream: TcpStream,
-        from: (SocketAddr, UnauthenticatedSlot),
-        lease: ConnectionLease,
-    ) {
+    async fn handshake(self: Arc<Self>, stream: TcpStream, client: AcceptedClient) {
         let handshake =
             tokio::time::timeout(self.limits.handshake_timeout, self.acceptor.accept(stream));
         let stream = tokio::select! {
@@ -179,12 +189,12 @@ impl ConnectionAcceptor {
             stream = handshake => stream,
         };
         match stream {
-            Ok(Ok(stream)) => Self::serve(self, stream, from, lease),
+            Ok(Ok(stream)) => self.serve(stream, client),
             Ok(Err(error)) => {
                 tracing::debug!(%error, "TLS handshake failed");
-                self.log_validity_error(&error, from.0);
+                self.log_validity_error(&error, client.peer);
                 if is_expired_alert(&error) {
-                    let client = RefusedClient::Address(from.0.ip().to_canonical());
+                    let client = RefusedClient::Address(client.peer.ip().to_canonical());
                     let refusals = &self.api.context().authenticator.refusals;
                     refusals.add(client, ClientRefusal::ServerCertificateRejected);
                 }
@@ -211,12 +221,8 @@ impl ConnectionAcceptor {
 
     /// Serves the protocol that the handshake chose. Detecting it from the first bytes would wait
     /// for silent clients.
-    fn serve(
-        self: Arc<Self>,
-        stream: TlsStream<TcpStream>,
-        (peer, slot): (SocketAddr, UnauthenticatedSlot),
-        lease: ConnectionLease,
-    ) {
+    fn serve(self: Arc<Self>, stream: TlsStream<TcpStream>, client: AcceptedClient) {
+        let AcceptedClient { peer, slot, lease } = client;
         let session = stream.get_ref().1;
         let certificate = session.peer_certificates();
         let handler = ConnectionHandler {
@@ -229,16 +235,13 @@ impl ConnectionAcceptor {
         };
         let tasks = self.tasks.clone();
         if session.alpn_protocol() == Some(b"h2") {
-            let timeouts = ConnectionTimeouts {
-                idle: self.limits.header_timeout,
-                drain: self.limits.drain_timeout,
-            };
-            let shutdown = self.shutdown.clone();
-            let connection = http2::Http2Connection::new(stream, handler, timeouts, shutdown);
+            let stream = CoalescingStream::new(Either::Left(stream));
             tasks.spawn(async move {
-                if let Err(error) = connection.await {
-                    tracing::debug!(%error, "connection ended");
-                }
+                let body_timeout = self.limits.body_timeout;
+                let handle = |request| handler.handle(with_drained_body(request, body_timeout));
+                // A token of its own, because each poll locks it.
+                let shutdown = self.shutdown.child_token();
+                log_end(http2::serve(stream, handle, &self.limits, shutdown).await);
                 drop(lease);
             });
         } else {
@@ -248,12 +251,8 @@ impl ConnectionAcceptor {
         }
     }
 
-    async fn serve_plain_http(
-        self: Arc<Self>,
-        stream: TcpStream,
-        (peer, slot): (SocketAddr, UnauthenticatedSlot),
-        lease: ConnectionLease,
-    ) {
+    async fn serve_plain_http(self: Arc<Self>, stream: TcpStream, client: AcceptedClient) {
+        let AcceptedClient { peer, slot, lease } = client;
         let handler = ConnectionHandler {
             api: self.api.clone(),
             origin: Arc::new(RequestOrigin::plain_http(peer, slot)),
@@ -272,12 +271,7 @@ impl ConnectionAcceptor {
         let unbuffered = stream.unbuffered();
         let body_timeout = self.limits.body_timeout;
         let service = service_fn(move |request: http::Request<Incoming>| {
-            // Reading would make a client that waits for `100 Continue` send its body after all.
-            let mut request = if request.headers().contains_key(http::header::EXPECT) {
-                request.map(Body::new)
-            } else {
-                request.map(|body| Body::new(DrainedBody::new(body, body_timeout)))
-            };
+            let mut request = with_drained_body(request, body_timeout);
             if request.headers().contains_key(UPGRADE) {
                 request.extensions_mut().insert(UpgradableConnection {
                     stream: unbuffered.clone(),
@@ -295,23 +289,36 @@ impl ConnectionAcceptor {
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(self.limits.header_timeout)
-            .max_buf_size(HEADER_LIST_BYTES_MAX);
+            .max_buf_size(HEADER_BYTES_MAX as usize);
         let driver = stream.driver();
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection.with_upgrades());
         let ended = tokio::select! {
-            ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx)) => Some(ended),
+            ended = poll_fn(|cx| driver.poll_with(cx, |cx| connection.as_mut().poll(cx))) => Some(ended),
             () = driver.stalled(self.limits.header_timeout) => None,
             () = self.shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
-                let ended = poll_fn(|cx| driver.poll(connection.as_mut(), cx));
+                let ended = poll_fn(|cx| driver.poll_with(cx, |cx| connection.as_mut().poll(cx)));
                 tokio::time::timeout(self.limits.drain_timeout, ended).await.ok()
             }
         };
-        match ended {
-            Some(Ok(())) => {}
-            Some(Err(error)) => tracing::debug!(%error, "connection ended"),
-            None => tracing::debug!("connection aborted: no progress within the time limit"),
-        }
+        log_end(ended);
+    }
+}
+
+fn with_drained_body(request: http::Request<Incoming>, limit: Duration) -> http::Request<Body> {
+    // Reading would make a client that waits for `100 Continue` send its body after all.
+    if request.body().is_end_stream() || request.headers().contains_key(EXPECT) {
+        return request.map(Body::new);
+    }
+    request.map(|body| Body::new(DrainedBody::new(body, limit)))
+}
+
+/// `ended` is `None` if the connection was aborted at a time limit.
+fn log_end(ended: Option<hyper::Result<()>>) {
+    match ended {
+        Some(Ok(())) => {}
+        Some(Err(error)) => tracing::debug!(%error, "connection ended"),
+        None => tracing::debug!("connection aborted: no progress within the time limit"),
     }
 }

@@ -5,7 +5,6 @@
 //! Here they go to a buffer that is flushed at the end of the poll. An idle connection has no
 //! buffer.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -105,12 +104,12 @@ pub(crate) struct CoalescingDriver<S>(CoalescingStream<S>);
 impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingDriver<S> {
     /// Polls the connection once. Bytes that the socket does not accept wait for the next poll,
     /// which the socket triggers.
-    pub(crate) fn poll<F: Future>(
+    pub(crate) fn poll_with<T>(
         &self,
-        connection: Pin<&mut F>,
         cx: &mut Context<'_>,
-    ) -> Poll<F::Output> {
-        let ended = connection.poll(cx);
+        poll_connection: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        let ended = poll_connection(cx);
         // The connection sees a broken stream at its next read or write.
         let _reported_later = self.0.lock().poll_drain(cx);
         ended
@@ -250,7 +249,7 @@ mod tests {
             Ok::<_, io::Error>(coalescing)
         };
         let mut connection = pin!(connection);
-        let coalescing = poll_fn(|cx| turns.poll(connection.as_mut(), cx))
+        let coalescing = poll_fn(|cx| turns.poll_with(cx, |cx| connection.as_mut().poll(cx)))
             .await
             .unwrap();
         let mut read = [0; 64];
@@ -273,7 +272,9 @@ mod tests {
             coalescing.write_all(b"abc").await?;
             std::future::pending::<io::Result<()>>().await
         });
-        let mut run = pin!(poll_fn(|cx| turns.poll(connection.as_mut(), cx)));
+        let mut run = pin!(poll_fn(
+            |cx| turns.poll_with(cx, |cx| connection.as_mut().poll(cx))
+        ));
         let mut read = [0; 1];
         for _ in 0..2 {
             tokio::select! {
@@ -303,7 +304,7 @@ mod tests {
         };
         let mut received = Vec::new();
         let mut connection = pin!(connection);
-        let write = poll_fn(|cx| turns.poll(connection.as_mut(), cx));
+        let write = poll_fn(|cx| turns.poll_with(cx, |cx| connection.as_mut().poll(cx)));
         let (written, read) = tokio::join!(write, far.read_to_end(&mut received));
         written.unwrap();
         assert_eq!(read.unwrap(), expected.len());

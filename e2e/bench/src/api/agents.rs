@@ -16,7 +16,7 @@ use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestError, TestResult, error, wait};
 use tokio::task::JoinSet;
 
-use super::http2_client::{BenchConnection, BenchRequest, JSON, MERGE_PATCH, WatchLineCounter};
+use super::client::{BenchConnection, BenchRequest, JSON, MERGE_PATCH, WatchLineCounter};
 use super::load::{self, RequestFactory};
 use super::{ApiResults, ApiUnderTest, BenchProgress, Options, anonymous_kib, table};
 use crate::usage;

@@ -8,7 +8,7 @@ use stoa_harness::measurement::to_f64;
 use stoa_harness::{TestError, TestResult, wait};
 use tokio::task::JoinSet;
 
-use super::http2_client::{BenchConnection, WatchLineCounter};
+use super::client::{BenchConnection, WatchLineCounter};
 use super::load::{self, RequestFactory};
 use super::{ApiResults, ApiUnderTest, BenchProgress, Options, objects, table};
 use crate::usage;

@@ -14,7 +14,7 @@ use stoa_apiserver::pki::{CertSubject, ClusterCa};
 use stoa_harness::process::{ProcessSpec, TestProcess};
 use stoa_harness::{TestResult, command, host, wait};
 
-use super::http2_client::{self, BenchDialer, BenchRequest};
+use super::client::{self, BenchDialer, BenchRequest};
 use crate::etcd::EtcdCluster;
 
 /// Start-up timeout. kube-apiserver first writes its bootstrap objects.
@@ -62,7 +62,7 @@ impl KubeApiServer {
     ) -> TestResult<(Self, BenchDialer)> {
         let dir = tempfile::tempdir_in(root)?;
         let etcd = EtcdCluster::start(&binaries.etcd, members, dir.path()).await?;
-        let now_s = http2_client::now_s()?;
+        let now_s = client::now_s()?;
         let ca = ClusterCa::create(now_s)?;
         ca.save(dir.path())?;
         let subject = CertSubject::Server("kube".to_owned());

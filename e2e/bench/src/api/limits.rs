@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{ApiResults, Options, http2_client, table};
+use super::{ApiResults, Options, client, table};
 use crate::store::floor;
 
 /// Size of a raw write, which is that of one object.
@@ -38,7 +38,7 @@ pub(super) async fn measure(options: &Options) -> TestResult<ApiResults> {
 /// Returns the throughput of one connection in bytes per second. Writer and reader each have a
 /// thread, like a server and its client.
 async fn tls_throughput(bytes: usize) -> TestResult<f64> {
-    let now_s = http2_client::now_s()?;
+    let now_s = client::now_s()?;
     let ca = ClusterCa::create(now_s)?;
     let host = "127.0.0.1".to_owned();
     let pair = ca.issue(&CertSubject::Server("pump".to_owned()), &[host], now_s)?;

@@ -9,7 +9,7 @@ use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestResult, wait};
 use tokio::task::JoinSet;
 
-use super::http2_client::{BenchConnection, BenchRequest};
+use super::client::{BenchConnection, BenchRequest};
 
 /// Request timeout. A server that exceeds it is considered stuck.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

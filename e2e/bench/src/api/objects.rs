@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use stoa_harness::measurement::{milliseconds, percentile, to_f64};
 use stoa_harness::{TestResult, error};
 
-use super::http2_client::{BenchConnection, BenchRequest, JSON};
+use super::client::{BenchConnection, BenchRequest, JSON};
 use super::load::{self, ApiLoadResult, RequestFactory};
 use super::{ApiResults, ApiUnderTest, BenchProgress, Options, table};
 

@@ -1,226 +1,64 @@
-//! Checks the dependencies between crates against the tables below.
+//! Checks the dependencies between the top-level directories, and that `use` lines show them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use super::{members, read, report, root};
+use super::{is_test, members, read, report, root, sources};
 
-/// The workspace crates that each crate may depend on.
+const CLIENT: &str = "apiserver/client";
+const LOG_THROTTLE: &str = "store/log-throttle";
+
+/// The directories whose crates each top-level directory may link, besides its own. Tests may link
+/// any, and so may `e2e`.
 const MAY_LINK: &[(&str, &[&str])] = &[
-    ("stoa-manifests", &[]),
-    ("stoa-proto-codec", &[]),
-    ("stoa-cron", &[]),
-    ("stoa-lint", &[]),
-    ("stoa-test-dependencies", &[]),
-    ("stoa-health", &["stoa-manifests"]),
-    ("stoa-csi", &[]),
-    ("stoa-mesos-types", &["stoa-manifests", "stoa-proto-codec"]),
-    ("stoa-libmesos", &[]),
-    ("stoa-marathon", &["stoa-manifests", "stoa-cron"]),
-    ("stoa-log-throttle", &[]),
-    ("stoa-store", &["stoa-log-throttle"]),
-    ("base2histogram", &[]),
-    ("stoa-cel", &["stoa-manifests"]),
-    ("stoa-console", &[]),
-    ("stoa-http2", &[]),
-    ("stoa-usage-history", &[]),
+    ("manifests", &[]),
+    ("store", &[]),
+    ("apiserver", &["manifests", "store"]),
+    ("controllers", &["manifests", CLIENT, LOG_THROTTLE]),
     (
-        "stoa-objects",
+        "agent",
         &[
-            "stoa-manifests",
-            "stoa-proto-codec",
-            "stoa-store",
-            "stoa-cel",
+            "manifests",
+            CLIENT,
+            "apiserver/mesos-listener",
+            LOG_THROTTLE,
         ],
     ),
     (
-        "stoa-registry",
+        "cli",
         &[
-            "stoa-manifests",
-            "stoa-cron",
-            "stoa-health",
-            "stoa-mesos-types",
-            "stoa-store",
-            "stoa-cel",
-            "stoa-objects",
+            "manifests",
+            "apiserver",
+            "controllers",
+            "agent",
+            LOG_THROTTLE,
         ],
     ),
+];
+
+/// The packages that only the listed crates of the product may link. All others reach stored objects
+/// through the API, even inside `apiserver`.
+const RESTRICTED: &[(&str, &[&str])] = &[
+    ("openraft", &["stoa-store"]),
+    ("sled", &["stoa-usage-history"]),
+    ("clap", &["stoa"]),
     (
-        "stoa-apiserver",
-        &[
-            "stoa-health",
-            "stoa-usage-history",
-            "stoa-manifests",
-            "stoa-store",
-            "stoa-log-throttle",
-            "stoa-client",
-            "stoa-http2",
-            "stoa-objects",
-            "stoa-registry",
-        ],
+        "stoa-store",
+        &["stoa-objects", "stoa-registry", "stoa-apiserver"],
     ),
-    ("stoa-client", &["stoa-manifests"]),
-    ("stoa-framework", &["stoa-manifests", "stoa-client"]),
-    ("stoa-mesos-listener", &["stoa-client"]),
-    (
-        "stoa-mesos-master",
-        &[
-            "stoa-manifests",
-            "stoa-mesos-types",
-            "stoa-client",
-            "stoa-mesos-listener",
-        ],
-    ),
-    ("stoa-controllers", &["stoa-manifests", "stoa-client"]),
-    (
-        "stoa-workloads",
-        &["stoa-manifests", "stoa-cron", "stoa-health", "stoa-client"],
-    ),
-    (
-        "stoa-provisioner",
-        &["stoa-manifests", "stoa-client", "stoa-log-throttle"],
-    ),
-    (
-        "stoa-simulator",
-        &[
-            "stoa-manifests",
-            "stoa-controllers",
-            "stoa-client",
-            "stoa-framework",
-        ],
-    ),
-    (
-        "stoa-services",
-        &[
-            "stoa-log-throttle",
-            "stoa-manifests",
-            "stoa-client",
-            "stoa-runtime",
-        ],
-    ),
-    ("stoa-runtime", &["stoa-manifests", "stoa-client"]),
-    (
-        "stoa-image",
-        &["stoa-manifests", "stoa-client", "stoa-runtime"],
-    ),
-    (
-        "stoa-network",
-        &[
-            "stoa-manifests",
-            "stoa-client",
-            "stoa-log-throttle",
-            "stoa-services",
-            "stoa-runtime",
-        ],
-    ),
-    (
-        "stoa-agent",
-        &[
-            "stoa-runtime",
-            "stoa-image",
-            "stoa-network",
-            "stoa-csi",
-            "stoa-services",
-            "stoa-log-throttle",
-            "stoa-manifests",
-            "stoa-mesos-types",
-            "stoa-client",
-            "stoa-mesos-listener",
-        ],
-    ),
-    (
-        "stoa-why",
-        &["stoa-manifests", "stoa-cron", "stoa-health", "stoa-client"],
-    ),
-    ("stoa-malloc", &[]),
-    (
-        "stoa",
-        &[
-            "stoa-malloc",
-            "stoa-usage-history",
-            "stoa-why",
-            "stoa-log-throttle",
-            "stoa-manifests",
-            "stoa-client",
-            "stoa-apiserver",
-            "stoa-objects",
-            "stoa-console",
-            "stoa-mesos-master",
-            "stoa-controllers",
-            "stoa-provisioner",
-            "stoa-simulator",
-            "stoa-workloads",
-            "stoa-marathon",
-            "stoa-agent",
-            "stoa-image",
-        ],
-    ),
-    (
-        "stoa-harness",
-        &[
-            "stoa-registry",
-            "stoa-csi",
-            "stoa-manifests",
-            "stoa-mesos-types",
-            "stoa-store",
-            "stoa-http2",
-            "stoa-objects",
-            "stoa-apiserver",
-        ],
-    ),
-    (
-        "stoa-bench",
-        &[
-            "stoa-manifests",
-            "stoa-mesos-types",
-            "stoa-store",
-            "stoa-http2",
-            "stoa-apiserver",
-            "stoa-controllers",
-            "stoa-framework",
-            "stoa-harness",
-            "stoa-malloc",
-        ],
-    ),
-    (
-        "stoa-simulation",
-        &[
-            "stoa-manifests",
-            "stoa-store",
-            "stoa-objects",
-            "stoa-client",
-            "stoa-apiserver",
-            "stoa-controllers",
-            "stoa-provisioner",
-            "stoa-simulator",
-            "stoa-framework",
-            "stoa-mesos-master",
-            "stoa-workloads",
-            "stoa-agent",
-        ],
-    ),
-    (
-        "stoa-e2e",
-        &[
-            "stoa-malloc",
-            "stoa-usage-history",
-            "stoa-mesos-types",
-            "stoa-simulation",
-            "stoa-harness",
-            "stoa-bench",
-        ],
-    ),
+    ("stoa-objects", &["stoa-registry", "stoa-apiserver", "stoa"]),
+    ("stoa-registry", &["stoa-apiserver"]),
+    ("stoa-apiserver", &["stoa"]),
+];
+
+/// The only re-exports of the store. These types are in the signatures that `apiserver` offers to `cli`.
+const STORE_REEXPORTS: &[&str] = &[
+    "pub use stoa_store::backup::{BackupSummary, RecoverError, SurvivingMember};",
+    "pub use stoa_store::{KeyChange, SplitSide};",
 ];
 
 /// The package without code that gives all tests the same features of each library.
 const TEST_DEPENDENCIES: &str = "e2e/test-dependencies";
-
-/// Libraries that only the listed crates may depend on.
-const OWNED_LIBRARIES: &[(&str, &[&str])] = &[
-    ("openraft", &["stoa-store"]),
-    ("sled", &["stoa-usage-history"]),
-    ("axum", &["stoa-apiserver", "stoa-agent"]),
-    ("clap", &["stoa", "stoa-e2e", "stoa-harness", "stoa-bench"]),
-];
 
 /// A package name and the keys of its `[dependencies]` and `[dev-dependencies]`.
 struct CrateManifest {
@@ -248,6 +86,10 @@ fn package(member: &str) -> CrateManifest {
                 }
                 "[dependencies]" => _ = package.dependencies.insert(key),
                 "[dev-dependencies]" => _ = package.dev_dependencies.insert(key),
+                // Such as `[target.'cfg(unix)'.dependencies]`.
+                _ if section.ends_with(".dependencies]") && key.starts_with("stoa") => {
+                    package.dependencies.insert(key);
+                }
                 _ => {}
             }
         }
@@ -255,46 +97,42 @@ fn package(member: &str) -> CrateManifest {
     package
 }
 
-/// Maps the workspace's dependency keys of our crates (`manifests`) to package names.
+/// Maps the workspace's dependency keys of our crates to their directories.
 fn our_crates() -> BTreeMap<String, String> {
     let manifest = read(&root().join("Cargo.toml"));
-    let ours = manifest
-        .lines()
-        .filter(|l| l.contains("path = \"") && l.contains("package = \""));
-    ours.map(|line| {
-        let key = line.split('=').next().expect("key").trim().to_owned();
-        let name = line.split("package = \"").nth(1).expect("package");
-        (key, name.split('"').next().expect("quote").to_owned())
-    })
-    .collect()
+    let entry = |line: &str| {
+        let (key, rest) = line.split_once(" = { path = \"")?;
+        Some((key.to_owned(), rest.split('"').next()?.to_owned()))
+    };
+    manifest.lines().filter_map(entry).collect()
 }
 
 #[test]
 fn crates_link_only_what_the_design_allows() {
     let ours = our_crates();
-    let allowed: BTreeMap<_, _> = MAY_LINK.iter().copied().collect();
-    let owned: BTreeMap<_, _> = OWNED_LIBRARIES.iter().copied().collect();
     let mut problems = Vec::new();
     for member in members() {
+        let top = member.split('/').next().expect("a directory");
+        if top == "e2e" {
+            continue;
+        }
+        let (_, allowed) = MAY_LINK
+            .iter()
+            .find(|(directory, _)| *directory == top)
+            .unwrap_or_else(|| panic!("{top} is new: add it to MAY_LINK"));
+
         let package = package(&member);
-        let may = allowed
-            .get(package.name.as_str())
-            .copied()
-            .unwrap_or_else(|| panic!("{} is new: add it to MAY_LINK", package.name));
         for key in &package.dependencies {
-            if let Some(name) = ours.get(key)
-                && !may.contains(&name.as_str())
+            if let Some(directory) = ours.get(key).map(Path::new)
+                && !directory.starts_with(top)
+                && !allowed.iter().any(|other| directory.starts_with(other))
             {
-                problems.push(format!("{} may not link {name}", package.name));
+                problems.push(format!("{member} may not link {key}"));
             }
-            if let Some(owners) = owned.get(key.as_str())
+            if let Some((_, owners)) = RESTRICTED.iter().find(|(name, _)| name == key)
                 && !owners.contains(&package.name.as_str())
-                && member != TEST_DEPENDENCIES
             {
-                problems.push(format!(
-                    "{} may not link {key}: {owners:?} do",
-                    package.name
-                ));
+                problems.push(format!("{member} may not link {key}: {owners:?} do"));
             }
         }
     }
@@ -302,9 +140,62 @@ fn crates_link_only_what_the_design_allows() {
 }
 
 #[test]
+fn use_lines_show_every_dependency() {
+    let mut problems = Vec::new();
+    for (key, directory) in our_crates() {
+        let package = package(&directory);
+        let manifest = read(&root().join(&directory).join("Cargo.toml"));
+        if package.name != key || manifest.contains("[lib]\nname") {
+            problems.push(format!(
+                "{directory} is not imported under its package's name"
+            ));
+        }
+    }
+
+    for path in sources().iter().filter(|path| !is_test(path)) {
+        for line in read(&root().join(path)).lines().map(str::trim) {
+            let passes_on_store =
+                line.starts_with("pub use stoa_store") && !STORE_REEXPORTS.contains(&line);
+            if passes_on_store || hides_a_crate(line) {
+                problems.push(format!("{}: {line}", path.display()));
+            }
+        }
+    }
+    report("imports that a reader cannot find", &problems);
+}
+
+/// Whether a line renames or re-exports one of our crates, or compiles a file of another directory.
+fn hides_a_crate(line: &str) -> bool {
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        [.., "use" | "crate", name, "as", _] | ["pub", "use", name] => {
+            name.starts_with("stoa_") && !name.contains("::")
+        }
+        ["#[path", "=", file] => file.contains("../") && !file.contains("/tests/"),
+        _ => false,
+    }
+}
+
+#[test]
+fn aliases_of_crates_are_recognised() {
+    for (line, is_hidden) in [
+        ("use stoa_store as store;", true),
+        ("extern crate stoa_store as store;", true),
+        ("pub use stoa_store;", true),
+        ("#[path = \"../../store/src/state.rs\"]", true),
+        ("use stoa_store::KvItem as Item;", false),
+        ("extern crate self as stoa_store;", false),
+    ] {
+        assert_eq!(hides_a_crate(line), is_hidden, "{line}");
+    }
+}
+
+#[test]
 fn every_crate_is_in_a_tier() {
-    let tested: BTreeSet<_> = members().iter().map(|it| package(it).name).collect();
-    let crates = our_crates().into_values();
+    let tested: BTreeSet<_> = members()
+        .iter()
+        .map(|member| package(member).name)
+        .collect();
+    let crates = our_crates().into_keys();
     let untested: Vec<_> = crates.filter(|name| !tested.contains(name)).collect();
     report("crates that `default-members` lacks", &untested);
 }
@@ -314,11 +205,14 @@ fn all_tests_use_one_build_of_each_library() {
     let ours = our_crates();
     let shared = package(TEST_DEPENDENCIES).dependencies;
     let mut problems = Vec::new();
-    for member in members().iter().filter(|it| *it != TEST_DEPENDENCIES) {
+    for member in members()
+        .iter()
+        .filter(|member| *member != TEST_DEPENDENCIES)
+    {
         let package = package(member);
         let used = &package.dependencies | &package.dev_dependencies;
-        if !used.is_empty() && !used.contains("test_dependencies") {
-            problems.push(format!("{member} lacks `test_dependencies`"));
+        if !used.is_empty() && !used.contains("stoa-test-dependencies") {
+            problems.push(format!("{member} lacks `stoa-test-dependencies`"));
         }
         let missing = used.difference(&shared);
         for key in missing.filter(|key| !ours.contains_key(*key)) {

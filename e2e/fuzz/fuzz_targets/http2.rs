@@ -1,4 +1,0 @@
-//! Feeds the target `http2` of `stoa_harness::fuzz`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| stoa_harness::fuzz::feed("http2", data));
