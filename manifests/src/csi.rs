@@ -15,6 +15,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
+pub use crate::kinds::csi::driver_label;
 use crate::kinds::{CsiVolumeSpec, CsiVolumeStatus};
 use crate::storage::{LOCAL_DRIVER, NO_PROVISIONER};
 
@@ -154,12 +155,6 @@ pub fn awaits_node_expansion(claim: &PersistentVolumeClaim) -> bool {
 #[must_use]
 pub fn is_driver(provisioner: &str) -> bool {
     ![LOCAL_DRIVER, NO_PROVISIONER].contains(&provisioner)
-}
-
-/// Returns the label of the agents that can mount the volumes of a driver.
-#[must_use]
-pub fn driver_label(driver: &str) -> String {
-    format!("csi.stoa.dev/{driver}")
 }
 
 /// Narrows the terms of which an agent must match one to the agents that have the driver. `None`

@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
+pub use crate::kinds::after::After;
 use crate::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use crate::lifecycle::{TaskState, is_outdated};
 use crate::names;
@@ -34,21 +33,6 @@ pub const PARENT_FINALIZER: &str = "stoa.dev/dependants";
 /// `stoa apply` waits for any of them. Among Jobs, the server does too.
 #[doc(hidden)]
 pub const DEPENDS_ON_ANNOTATION: &str = "stoa.dev/depends-on";
-
-/// What must end before an object starts. Each entry is `task/NAME`, `taskgroup/NAME` or `job/NAME`.
-/// `NAME` alone is of the object's own kind. `job/NAME_7` and `job/NAME_[1,5-9]` are indexes of an array.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct After {
-    /// These must succeed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub success: Vec<String>,
-    /// These must fail permanently, or be killed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub failure: Vec<String>,
-    /// These must end in either way, or be unable to start because of their own parents.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub end: Vec<String>,
-}
 
 /// A kind that can be a parent or a dependant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -50,6 +50,8 @@ pub mod peer_set;
 
 pub mod run_history;
 
+pub(crate) mod array_progress;
+
 pub mod upload;
 
 mod plain_command;
@@ -68,6 +70,8 @@ pub(crate) mod mesos;
 pub(crate) mod mesos_container;
 
 mod kubernetes;
+
+pub(crate) mod after;
 
 use std::sync::LazyLock;
 

@@ -36,6 +36,8 @@
 
 pub mod lifecycle;
 
+mod task_state;
+
 pub mod resources;
 
 #[doc(hidden)]
@@ -80,6 +82,8 @@ pub mod references;
 #[doc(hidden)]
 pub mod selector;
 
+mod label_operator;
+
 #[doc(hidden)]
 pub mod feasibility;
 
@@ -104,6 +108,8 @@ pub mod csi;
 
 #[doc(hidden)]
 pub mod workload;
+
+mod ownership;
 
 #[doc(hidden)]
 pub mod restore;
@@ -134,6 +140,9 @@ pub mod codec;
 
 #[doc(hidden)]
 pub mod value_budget;
+
+#[doc(hidden)]
+pub mod text;
 
 #[doc(hidden)]
 pub mod decode;

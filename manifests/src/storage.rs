@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::kinds::ClaimReference;
+pub use crate::kinds::volume::AWAITS_IMPORT_ANNOTATION;
 use crate::resources::Milli;
 use crate::selector;
 
@@ -47,10 +48,6 @@ pub const BIND_COMPLETED_ANNOTATION: &str = "pv.kubernetes.io/bind-completed";
 /// On a claim that the StatefulSet controller creates: the uid of the set, as whose author the
 /// server admits the claim.
 pub const STATEFUL_SET_ANNOTATION: &str = "stoa.dev/statefulset-uid";
-
-/// On a claim, with the value `true`: no task starts on it before an import has completed. The server
-/// then removes it.
-pub const AWAITS_IMPORT_ANNOTATION: &str = "stoa.dev/awaits-import";
 
 /// On a claim from a backup: the uid of the original. It gets the original's volume, if that was retained.
 pub const RESTORED_FROM_ANNOTATION: &str = "stoa.dev/restored-from";

@@ -3,7 +3,6 @@
 
 mod after_each;
 mod array;
-mod array_progress;
 mod cancellation;
 mod indexes;
 mod peers;
@@ -14,7 +13,7 @@ use k8s_openapi::api::core::v1::{
     EnvVar, EnvVarSource, Node, ObjectFieldSelector, PersistentVolumeClaim,
     PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Toleration, Volume,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
 
 pub use self::after_each::{
@@ -22,12 +21,15 @@ pub use self::after_each::{
     blocking_cause,
 };
 pub use self::array::{ARRAY_MANAGER, is_array};
-pub use self::array_progress::{ArrayProgress, IndexGroup, PilotRangeRef, PilotStartFailures};
 pub use self::cancellation::JobCancellation;
 pub use self::indexes::{INDEXES_ANNOTATION, IndexSet, required_completions};
 pub use self::peers::{
     PEERS_ANNOTATION, job_has_peers, peer_variable_names, peer_variables, pod_has_peers,
 };
+pub use crate::kinds::array_progress::{
+    ArrayProgress, IndexGroup, PilotRangeRef, PilotStartFailures,
+};
+pub use crate::ownership::{JOB_NAME_LABEL, JOB_UID_LABEL, controller_reference};
 use crate::selector::{matches_node, node_label, required_node_terms};
 
 /// The annotation whose every new value makes a Job run again what has failed.
@@ -63,12 +65,6 @@ pub const INDEX_FAILURES_KEY: &str = "batch.kubernetes.io/job-index-failure-coun
 /// The same for the failures that the Job's policy has ignored.
 pub const INDEX_IGNORED_FAILURES_KEY: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// The label with the name of a Pod's Job.
-pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
-
-/// The label with the uid of a Pod's Job.
-pub const JOB_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
-
 /// The label and annotation with the index of a Job's Pod.
 pub const COMPLETION_INDEX_KEY: &str = "batch.kubernetes.io/job-completion-index";
 
@@ -89,18 +85,6 @@ const TOLERATED: [(&str, &str); 6] = [
     ("pid-pressure", "NoSchedule"),
     ("unschedulable", "NoSchedule"),
 ];
-
-/// Returns the owner reference that an object's children get.
-pub fn controller_reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerReference {
-    OwnerReference {
-        api_version: K::api_version(&()).into_owned(),
-        kind: K::kind(&()).into_owned(),
-        name: owner.name_any(),
-        uid: owner.uid().unwrap_or_default(),
-        controller: Some(true),
-        block_owner_deletion: Some(true),
-    }
-}
 
 fn child_metadata(owner: &impl Resource<DynamicType = ()>, name: String) -> ObjectMeta {
     ObjectMeta {

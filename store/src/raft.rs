@@ -23,8 +23,6 @@ pub(crate) type LogId = alias::LogIdOf<Types>;
 pub(crate) type Membership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
-pub(crate) type RaftHandle = openraft::Raft<Types, crate::edge::state_machine::StoreStateMachine>;
-
 /// A log id from its two numbers.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(term.into(), index)

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::label_operator::LabelOperator;
 use crate::pattern;
-use crate::selector::LabelOperator;
 
 /// Topology keys whose domain is the agent itself instead of an attribute.
 pub const HOST_TOPOLOGY_KEYS: [&str; 2] = ["agent", "kubernetes.io/hostname"];

@@ -42,7 +42,7 @@ impl CsiPlugin {
     /// Returns the labels that the plugin gives its agent.
     pub(super) fn labels(&self) -> impl Iterator<Item = (String, String)> {
         let can_mount = self.node_id.as_ref();
-        let label = can_mount.map(|_| (crate::csi::driver_label(&self.driver), "true".to_owned()));
+        let label = can_mount.map(|_| (driver_label(&self.driver), "true".to_owned()));
         self.topology.clone().into_iter().chain(label)
     }
 }
@@ -89,4 +89,10 @@ pub struct CsiVolumeStatus {
     /// The size in bytes to which an agent must enlarge the file system when it mounts the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_expansion_bytes: Option<i64>,
+}
+
+/// Returns the label of the agents that can mount the volumes of a driver.
+#[must_use]
+pub fn driver_label(driver: &str) -> String {
+    format!("csi.stoa.dev/{driver}")
 }

@@ -8,10 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::after::After;
 use super::task::TaskSpec;
 use crate::condition::Condition;
-use crate::dependency::After;
-use crate::lifecycle::TaskState;
+use crate::task_state::TaskState;
 
 /// Tasks that are gang-scheduled: all start together, or none does.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -7,8 +7,6 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::wire::BUILTIN_INGRESS_CONTROLLER;
-
 /// The name of the parameters of the built-in classes that name none.
 pub const DEFAULT_PARAMETERS: &str = "default";
 
@@ -110,3 +108,6 @@ pub fn parameters_name(class: &IngressClass) -> Option<&str> {
             .map_or(DEFAULT_PARAMETERS, |named| &named.name),
     )
 }
+
+/// The `controller` of the IngressClasses that the agents serve.
+pub const BUILTIN_INGRESS_CONTROLLER: &str = "stoa.dev/ingress";

@@ -108,3 +108,10 @@ pub(super) fn fill_placeholders(schema: &mut JSONSchemaProps) {
         None => {}
     }
 }
+
+/// Returns the CEL rule that makes an optional spec field immutable.
+pub(super) fn immutable_rule(field: &str) -> String {
+    let now = format!("self.spec.{field}");
+    let before = format!("oldSelf.spec.{field}");
+    format!("has({now}) == has({before}) && (!has({now}) || {now} == {before})")
+}

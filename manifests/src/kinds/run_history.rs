@@ -10,8 +10,9 @@ use kube::{CustomResource, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::array_progress::ArrayProgress;
 use super::run_table::{RunRow, RunTable};
-use crate::workload::{ArrayProgress, JOB_NAME_LABEL, JOB_UID_LABEL, controller_reference};
+use crate::ownership::{JOB_NAME_LABEL, JOB_UID_LABEL, controller_reference};
 
 /// Ended runs: those of an array's indexes, and those of Tasks and Pods that have given way to new work.
 /// Their agents keep their logs and files for as long as it exists. The control plane writes it.

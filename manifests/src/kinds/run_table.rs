@@ -5,9 +5,8 @@ use std::fmt::Write as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{RunSummary, Task, TaskStatus};
-use crate::lifecycle::TaskState;
 use crate::resources::ResourceList;
+use crate::task_state::TaskState;
 
 /// Ended runs. What many rows have in common is stored once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -61,45 +60,6 @@ pub struct RunSource {
     /// The resources that it requested.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub resources: ResourceList,
-}
-
-impl RunSource {
-    /// Returns the source for a task's current attempt.
-    #[must_use]
-    pub fn of(task: &Task) -> Self {
-        let run = task.status.as_ref().map(TaskStatus::run_summary);
-        let mut run = run.unwrap_or_default();
-        run.agent = run.agent.or_else(|| task.spec.agent.clone());
-        Self::of_run(task, &run)
-    }
-
-    /// Returns the source for one run of a task. Every stored source must start from this, because it
-    /// records who may read the files.
-    #[must_use]
-    pub fn of_run(task: &Task, run: &RunSummary) -> Self {
-        let is_pilot = task.spec.pilot.is_some();
-        let queued_at = run.queued_at.as_ref().filter(|_| !is_pilot);
-        // A run that was never bound has only the request of the spec.
-        let resources = if run.resources.is_empty() {
-            &task.spec.resources
-        } else {
-            &run.resources
-        };
-        let mut private_to = Vec::from_iter(task.private_to().map(|(_, user)| user.to_owned()));
-        private_to.dedup();
-        Self {
-            task: task.metadata.name.clone().unwrap_or_default(),
-            uid: task.metadata.uid.clone().unwrap_or_default(),
-            attempt: run.attempt,
-            agent: run.agent.clone(),
-            is_pilot,
-            queued_ms: queued_at.map(|at| at.0.as_millisecond()),
-            is_pod: task.spec.pod.is_some(),
-            private_to,
-            user: run.account.as_deref().or(task.user()).map(str::to_owned),
-            resources: resources.clone(),
-        }
-    }
 }
 
 /// How a run has ended.

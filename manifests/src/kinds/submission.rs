@@ -7,7 +7,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::file_pattern::expand_file_pattern;
-use super::{RestartPolicy, TaskSpec};
 use crate::duration::Span;
 
 /// The submitter's context, and her script. `stoa run` sets it.
@@ -116,31 +115,4 @@ pub struct TimeLimitSignal {
     /// If true, the script's own process gets it. Otherwise the tasks of `srun` do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub to_script: bool,
-}
-
-impl TaskSpec {
-    /// Returns the submitter's variables, if the task has any.
-    #[must_use]
-    pub fn sealed_variables(&self) -> Option<&SealedVariables> {
-        self.submission.as_ref()?.variables.as_ref()
-    }
-
-    /// Returns the task's batch script, if it has one.
-    #[must_use]
-    pub fn script(&self) -> Option<&Script> {
-        self.submission.as_ref()?.script.as_ref()
-    }
-
-    /// Whether the task's script has `#SBATCH --requeue`.
-    #[must_use]
-    pub fn requeues(&self) -> bool {
-        self.script()
-            .is_some_and(|script| script.requeue == Some(true))
-    }
-
-    /// Whether the task runs again after a preemption, or after its host has stopped it.
-    #[must_use]
-    pub fn restarts_when_interrupted(&self) -> bool {
-        self.restart_policy != RestartPolicy::Never || self.requeues()
-    }
 }

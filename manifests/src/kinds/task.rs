@@ -1,8 +1,11 @@
 //! `Task`: a command or a set of containers to run on one agent.
 
 mod choice;
+mod mesos;
 mod pilot;
 mod pod;
+mod run_source;
+mod script;
 mod status;
 
 use std::collections::BTreeMap;
@@ -19,16 +22,17 @@ pub use self::choice::{AgentChoice, ChoiceRequest};
 pub use self::pilot::{PilotRange, PilotSpec, PilotStatus, RunningIndex};
 pub use self::pod::{DebugContainer, PodGang, PodSettings};
 pub use self::status::{Eviction, Process, RemovedFiles, RemovedFilesKind, RunSummary, TaskStatus};
+use super::after::After;
 use super::constraint::Constraint;
 use super::container::{Network, Security, Volume};
 use super::gpu::GpuSelector;
 use super::kubernetes;
+use super::kubernetes::immutable_rule;
 use super::mesos::MesosTask;
 use super::mesos_container::MesosRlimit;
 use super::namespace_uid::NamespaceIdentity;
 use super::reservation::ReservationAffinity;
 use super::submission::Submission;
-use crate::dependency::After;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
@@ -365,13 +369,6 @@ impl TaskSpec {
     pub fn runs_as_namespace_user(&self) -> bool {
         self.namespace_user == Some(true) && self.has_host_command()
     }
-}
-
-/// Returns the CEL rule that makes an optional spec field immutable.
-pub(super) fn immutable_rule(field: &str) -> String {
-    let now = format!("self.spec.{field}");
-    let before = format!("oldSelf.spec.{field}");
-    format!("has({now}) == has({before}) && (!has({now}) || {now} == {before})")
 }
 
 fn require_framework(schema: &mut schemars::Schema) {

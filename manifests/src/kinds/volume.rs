@@ -5,9 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::kubernetes;
 use crate::condition::Condition;
 use crate::resources::Milli;
-use crate::storage::AWAITS_IMPORT_ANNOTATION;
 
 /// Keeps a Volume until its agent has deleted the data. The server adds it to every new Volume.
 pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
@@ -32,13 +32,13 @@ pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
     )
     .field_path(".spec")
     .message("agent and pool are immutable; create another volume instead"),
-    validation = kube::core::Rule::new(super::task::immutable_rule("reservation"))
+    validation = kube::core::Rule::new(kubernetes::immutable_rule("reservation"))
         .field_path(".spec.reservation")
         .message("reservation is immutable; create another volume instead"),
-    validation = kube::core::Rule::new(super::task::immutable_rule("shared"))
+    validation = kube::core::Rule::new(kubernetes::immutable_rule("shared"))
         .field_path(".spec.shared")
         .message("shared is immutable; create another volume instead"),
-    validation = kube::core::Rule::new(super::task::immutable_rule("csi"))
+    validation = kube::core::Rule::new(kubernetes::immutable_rule("csi"))
         .field_path(".spec.csi")
         .message("csi is immutable; create another volume instead"),
     printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),
@@ -201,3 +201,7 @@ pub struct BoundClaim {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub csi: bool,
 }
+
+/// On a claim, with the value `true`: no task starts on it before an import has completed. The server
+/// then removes it.
+pub const AWAITS_IMPORT_ANNOTATION: &str = "stoa.dev/awaits-import";

@@ -6,6 +6,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::config::ConfigData;
+pub use crate::kinds::ingress_parameters::BUILTIN_INGRESS_CONTROLLER;
 
 /// Maximum number of Secrets in one request.
 pub const INGRESS_SECRETS_MAX: usize = 128;
@@ -59,9 +60,6 @@ pub enum IngressSecretResult {
     /// No such Ingress of the built-in class names the Secret.
     NotNamed,
 }
-
-/// The `controller` of the IngressClasses that the agents serve.
-pub const BUILTIN_INGRESS_CONTROLLER: &str = "stoa.dev/ingress";
 
 /// The servers set this annotation to the class of an Ingress, if that is another name for `stoa`.
 pub const CLASS_ALIAS_ANNOTATION: &str = "stoa.dev/builtin-class";

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use openraft::{Config, SnapshotPolicy};
 
+use super::state_machine::RaftHandle;
 use crate::edge::options::StoreLimits;
 use crate::error::StartError;
 use crate::item::NodeId;
 use crate::member::RaftNode;
-use crate::raft::RaftHandle;
 use crate::wire::Founder;
 
 /// Proposes the founders as the first membership. All founders propose the same, so it does not

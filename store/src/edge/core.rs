@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::state_machine::RaftHandle;
 use crate::edge::alarm_state::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
 use crate::edge::condition::ReplicaConditions;
@@ -36,7 +37,7 @@ use crate::health::{HealthInputs, SYNC_DURATION_MAX, StoreHealth};
 use crate::item::NodeId;
 use crate::leader_choice::{ClockAgreement, ControllerState, LeadershipObstacles};
 use crate::member::{RaftLeadership, RaftNode, RaftRole, ReplicaStatus};
-use crate::raft::{Membership, RaftHandle};
+use crate::raft::Membership;
 use crate::slot::ResidentValue;
 use crate::wire::ReplicaCondition;
 

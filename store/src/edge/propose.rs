@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use super::state_machine::RaftHandle;
 use crate::command::{ApplyResponse, Proposal, Txns};
 use crate::edge::core::{ReplicaCore, StopCause};
 use crate::edge::fast_path::QuorumFastPath;
@@ -20,7 +21,7 @@ use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
 use crate::growth::grows;
 use crate::membership_refusal::MembershipRefusal;
-use crate::raft::{RaftHandle, Types};
+use crate::raft::Types;
 use crate::txn::TxnOutcome;
 use crate::wire::LeaderRefusal;
 

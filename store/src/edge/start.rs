@@ -36,14 +36,13 @@ use crate::edge::reserve::DiskReserve;
 use crate::edge::server::{PeerServerState, serve};
 use crate::edge::service::{ReplicaTasks, RunningReplica, Service};
 use crate::edge::split_records::SplitRecords;
-use crate::edge::state_machine::StoreStateMachine;
+use crate::edge::state_machine::{RaftHandle, StoreStateMachine};
 use crate::edge::{alarm, backup, membership_check, propose, reads, transfer};
 use crate::error::StartError;
 use crate::faults::Faults;
 use crate::image::StateImage;
 use crate::member::{RaftLeadership, RaftNode};
 use crate::progress::DurablePoint;
-use crate::raft::RaftHandle;
 use crate::wire::{Founder, ProcessNonce};
 
 /// Attempts to recover the state from peers. After that, the operator has to decide.
@@ -58,7 +57,7 @@ const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 pub(crate) async fn start(options: Options) -> Result<(Arc<ReplicaCore>, Service), StartError> {
     validate(&options)?;
     let dir = options.data_dir.clone();
-    let runtime = StoreRuntime::start().map_err(io_error_at(&dir))?;
+    let runtime = StoreRuntime::start(options.limits.release_memory).map_err(io_error_at(&dir))?;
     // The listener moves from the caller's runtime to the store's.
     let listener = options
         .peer_listener

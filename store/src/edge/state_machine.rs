@@ -287,6 +287,8 @@ fn as_snapshot(image: Arc<StateImage>) -> ImageSnapshot {
     }
 }
 
+pub(crate) type RaftHandle = openraft::Raft<Types, StoreStateMachine>;
+
 #[cfg(test)]
 mod tests {
     use futures::stream;

@@ -10,13 +10,13 @@ use serde_json::Value;
 
 use super::{AgentChoice, PilotStatus};
 use crate::condition::Condition;
-use crate::dependency::After;
 use crate::duration::Span;
 use crate::explain::Explanation;
+use crate::kinds::after::After;
 use crate::kinds::kubernetes;
 use crate::kinds::mesos::Letter;
-use crate::lifecycle::TaskState;
 use crate::resources::ResourceList;
+use crate::task_state::TaskState;
 
 /// The observed state of a task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
