@@ -1,73 +1,14 @@
 //! The CEL evaluator. It enforces a cost limit, so that no rule can hang a server or exhaust its
 //! memory.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use super::ast::{Expr, ExprKind};
 use super::value::{CelMap, Value};
 use super::{fold, functions, operators};
-
-/// An evaluation error.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
-    /// The evaluation exceeded its cost budget.
-    BudgetExceeded,
-    /// No overload of an operator or function accepts these values.
-    NoSuchOverload,
-    /// Any other error, with its message.
-    Other(String),
-}
-
-impl Error {
-    pub(crate) fn other(text: impl Into<String>) -> Self {
-        Self::Other(text.into())
-    }
-
-    pub(crate) fn no_such_key(name: &str) -> Self {
-        Self::Other(format!("no such key: {name}"))
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::BudgetExceeded => "operation cancelled: actual cost limit exceeded",
-            Self::NoSuchOverload => "no such overload",
-            Self::Other(text) => text,
-        })
-    }
-}
-
-/// The remaining cost budget. One unit is about one evaluation step or ten bytes, as in Kubernetes.
-#[derive(Debug)]
-pub struct CostMeter(Cell<u64>);
-
-impl CostMeter {
-    pub(crate) fn new(budget: u64) -> Self {
-        Self(Cell::new(budget))
-    }
-
-    pub(crate) fn remaining(&self) -> u64 {
-        self.0.get()
-    }
-
-    /// Deducts `cost` from the budget. Once it is exhausted, every further charge fails.
-    pub(crate) fn charge(&self, cost: usize) -> Result<(), Error> {
-        match self.0.get().checked_sub(cost as u64) {
-            Some(left) => {
-                self.0.set(left);
-                Ok(())
-            }
-            None => {
-                self.0.set(0);
-                Err(Error::BudgetExceeded)
-            }
-        }
-    }
-}
+use crate::cost::CostMeter;
+use crate::error::Error;
 
 /// Resolves the variables of an expression.
 pub trait VariableResolver<'a> {

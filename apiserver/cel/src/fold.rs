@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::ast::{Comprehension, ComprehensionKind};
-use super::eval::{Error, Evaluator, LocalBinding};
+use super::eval::{Evaluator, LocalBinding};
 use super::operators;
 use super::value::{CelMap, CelMapKey, Value};
+use crate::error::Error;
 
 type OuterBindings<'s, 'a> = Option<&'s LocalBinding<'s, 'a>>;
 

@@ -12,10 +12,11 @@ mod times;
 use std::sync::Arc;
 
 use super::convert;
-use super::eval::{CostMeter, Error};
 use super::kinds::ExtensionValue;
 use super::value::{CelList, CelString, Value};
 
+use crate::cost::CostMeter;
+use crate::error::Error;
 pub(crate) use lists::sort_by_keys;
 
 type FunctionResult<'a> = Result<Value<'a>, Error>;

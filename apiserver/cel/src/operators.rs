@@ -6,8 +6,9 @@ use jiff::SignedDuration;
 
 use super::ast::BinaryOperator;
 use super::convert;
-use super::eval::{CostMeter, Error};
 use super::value::{CelList, CelMap, CelMapKey, CelString, Value};
+use crate::cost::CostMeter;
+use crate::error::Error;
 
 /// Applies an operator to its two operands.
 pub(crate) fn apply<'a>(

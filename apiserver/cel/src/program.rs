@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use super::ast::{CelLiteral, Expr, ExprKind};
 use super::check::check;
-use super::eval::{CostMeter, Error, Evaluator, VariableResolver};
+use super::eval::{Evaluator, VariableResolver};
 use super::functions::regexes;
 use super::parser::parse;
 use super::problem;
@@ -14,6 +14,8 @@ use super::scope::TypeScope;
 use super::shape::ValueShape;
 use super::types::CelType;
 use super::value::Value;
+use crate::cost::CostMeter;
+use crate::error::Error;
 
 /// Maximum cost of one evaluation, equal to Kubernetes' per-call limit.
 pub const CALL_COST_MAX: u64 = 1_000_000;

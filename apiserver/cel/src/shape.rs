@@ -10,6 +10,7 @@ use serde_json::Value as Json;
 use super::convert;
 use super::escape::unescape;
 use super::value::{CelList, CelMap, CelString, Value};
+use crate::schema::{flag, map_value_schema};
 
 /// The schema information for one part of an object.
 #[derive(Clone, Copy, Debug)]
@@ -124,20 +125,6 @@ impl<'a> ValueShape<'a> {
             Json::Object(fields) => Value::Map(CelMap::Json(fields, self)),
         }
     }
-}
-
-/// Returns the schema of a map's values, or `None` if the schema is not a map.
-#[must_use]
-pub fn map_value_schema(schema: &Json) -> Option<&Json> {
-    schema
-        .get("additionalProperties")
-        .filter(|inner| inner.is_object())
-}
-
-/// Returns true if this keyword of the schema is `true`.
-#[must_use]
-pub fn flag(schema: &Json, name: &str) -> bool {
-    schema.get(name) == Some(&Json::Bool(true))
 }
 
 fn number_of<'a>(number: &serde_json::Number, shape: ValueShape<'_>) -> Value<'a> {

@@ -7,7 +7,7 @@ use std::fmt;
 use serde_json::Value as Json;
 
 use super::escape::unescape;
-use super::shape::{flag, map_value_schema};
+use crate::schema::{flag, map_value_schema};
 
 /// A static CEL type.
 #[derive(Clone, Debug, PartialEq)]

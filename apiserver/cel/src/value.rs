@@ -10,9 +10,10 @@ use jiff::Timestamp;
 use serde_json::Value as Json;
 
 use super::ast::CelLiteral;
-use super::eval::{CostMeter, Error};
 use super::kinds::ExtensionValue;
 use super::shape::ValueShape;
+use crate::cost::CostMeter;
+use crate::error::Error;
 
 /// A CEL value.
 #[derive(Clone, Debug)]

@@ -23,6 +23,8 @@ pub mod quota;
 
 pub mod review;
 
+mod response;
+
 mod redact;
 
 pub(crate) mod cel_authorizer;
@@ -38,3 +40,5 @@ pub(crate) mod variables;
 pub(crate) mod versioned;
 
 pub(crate) mod webhooks;
+
+pub(crate) mod webhook_config;

@@ -19,6 +19,8 @@ pub(crate) mod node;
 
 pub mod pod;
 
+pub(crate) mod defaulting;
+
 pub mod storage;
 
 pub(crate) mod workloads;

@@ -13,7 +13,11 @@ pub(crate) mod create;
 
 pub(crate) mod update;
 
+mod prepare;
+
 pub mod patch;
+
+pub mod patch_formats;
 
 mod pilot;
 

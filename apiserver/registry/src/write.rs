@@ -19,8 +19,7 @@ use stoa_objects::user::{AGENTS, RequestAttributes, User};
 use stoa_objects::{keys, metadata, partial};
 
 use crate::admission::quota::displacement_plan::DisplacementPlan;
-use crate::admission::snapshot::AdmissionSnapshot;
-use crate::admission::webhook_calls::AdmissionContext;
+use crate::admission::snapshot::{AdmissionContext, AdmissionSnapshot};
 use crate::authorize::{self, Authorizer};
 use crate::draft::pod_template::AdmittedPodTemplate;
 use crate::event_fields::EventFields;

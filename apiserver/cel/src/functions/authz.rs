@@ -5,7 +5,8 @@ use std::sync::Arc;
 use stoa_manifests::names;
 
 use super::{FunctionResult, string_value};
-use crate::eval::{CostMeter, Error};
+use crate::cost::CostMeter;
+use crate::error::Error;
 use crate::kinds::ExtensionValue;
 use crate::kinds::authz::{AuthzValue, CelAuthorizer, CelAuthzDecision, CelResourceAttributes};
 use crate::value::Value;

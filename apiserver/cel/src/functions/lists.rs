@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 
 use super::FunctionResult;
 use crate::ast::BinaryOperator;
-use crate::eval::{CostMeter, Error};
+use crate::cost::CostMeter;
+use crate::error::Error;
 use crate::operators::{apply, compare, equal, list_has};
 use crate::value::{CelList, Value};
 

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use super::FunctionResult;
 use crate::convert;
-use crate::eval::{CostMeter, Error};
+use crate::cost::CostMeter;
+use crate::error::Error;
 use crate::value::{CelList, Value};
 
 /// Maximum number of digits after the decimal point.

@@ -7,7 +7,8 @@ use regex::Regex;
 use stoa_manifests::pattern;
 
 use super::{FunctionResult, string_value};
-use crate::eval::{CostMeter, Error};
+use crate::cost::CostMeter;
+use crate::error::Error;
 use crate::value::Value;
 
 /// Size of the per-thread cache of compiled patterns. Compiling costs about a hundred times as much

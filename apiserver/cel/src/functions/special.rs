@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use super::{FunctionResult, string_value};
-use crate::eval::Error;
+use crate::error::Error;
 use crate::kinds::{CelUrl, ExtensionValue, Quantity, Semver, parse_cidr, parse_ip};
 use crate::value::{CelMapKey, Value};
 

@@ -1,7 +1,8 @@
 //! `ext.Strings` version 2 and the standard string methods. Indexes count characters, not bytes.
 
 use super::{FunctionResult, string_value};
-use crate::eval::{CostMeter, Error};
+use crate::cost::CostMeter;
+use crate::error::Error;
 use crate::value::{CelList, Value};
 
 /// Dispatches the string methods.

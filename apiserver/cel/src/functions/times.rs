@@ -7,7 +7,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
 use super::FunctionResult;
-use crate::eval::Error;
+use crate::error::Error;
 use crate::value::Value;
 
 /// Dispatches the timestamp and duration methods.

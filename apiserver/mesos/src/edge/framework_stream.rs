@@ -28,8 +28,8 @@ use self::offers::{AgentAddressCache, on_offer_changes};
 pub(super) use self::writes::kill;
 use self::writes::{SessionWrite, run_writes};
 use super::agent_watch::AgentWatch;
+use super::now_ms;
 use super::subresources::{Dequeue, SubresourceClient};
-use super::{now_ms, subscribe};
 use crate::auth::MesosCaller;
 use crate::scheduler::events;
 use crate::scheduler::session::{MaintenanceWindowsByAgent, SchedulerSession, SessionEffect};
@@ -193,7 +193,7 @@ impl FrameworkStream {
     }
 
     fn is_permitted(&self) -> bool {
-        subscribe::authorize(&self.caller, &self.framework).is_ok()
+        authorize(&self.caller, &self.framework).is_ok()
     }
 
     /// Ends the stream with an ERROR event, for example when a new subscription replaces it.
@@ -375,4 +375,16 @@ async fn watch_objects(
             }
         }
     }
+}
+
+/// Checks that the caller has the permissions that a subscription and its calls need.
+///
+/// After this check, the server uses its own client to read the framework's objects and to record
+/// the framework's connection and acknowledgements. Both are stored in statuses that users may not
+/// write.
+pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), String> {
+    caller.require("update", "frameworks", framework)?;
+    caller.require("watch", "frameworks", framework)?;
+    caller.require("watch", "tasks", "")?;
+    caller.require("watch", "offers", "")
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::agent_watch::AgentWatch;
 use super::framework_stream::FrameworkStream;
-use super::{calls, lease, subscribe};
+use super::{calls, framework_stream, lease, subscribe};
 use crate::auth::{MesosAuthenticator, MesosCaller};
 use crate::context::MasterContext;
 use crate::operator::OperatorContext;
@@ -205,7 +205,7 @@ async fn handle_call(
 ) -> MesosResponse {
     let id = call.framework_id.as_deref().unwrap_or_default();
     let name = stoa_mesos_types::names::framework_name(id);
-    if let Err(reason) = subscribe::authorize(caller, &name) {
+    if let Err(reason) = framework_stream::authorize(caller, &name) {
         return text(StatusCode::FORBIDDEN, reason);
     }
     let framework_stream = state.find_stream(&caller.namespace, &name);

@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use self::connection::{record_connection, record_disconnect, wait_for_handover};
 pub(super) use self::update_framework::{modify_spec, update};
-use super::framework_stream::{self, FrameworkStream, FrameworkStreamParams};
+use super::framework_stream::{self, FrameworkStream, FrameworkStreamParams, authorize};
 use super::scheduler::SchedulerApiState;
 use super::subresources::status_code;
 use super::{lease, now_ms};
@@ -112,18 +112,6 @@ pub(super) async fn subscribe(
             stoa_mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason)
         }
     }
-}
-
-/// Checks that the caller has the permissions that a subscription and its calls need.
-///
-/// After this check, the server uses its own client to read the framework's objects and to record
-/// the framework's connection and acknowledgements. Both are stored in statuses that users may not
-/// write.
-pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), String> {
-    caller.require("update", "frameworks", framework)?;
-    caller.require("watch", "frameworks", framework)?;
-    caller.require("watch", "tasks", "")?;
-    caller.require("watch", "offers", "")
 }
 
 /// Creates or updates the Framework and records its new stream. Returns the name of the Framework,

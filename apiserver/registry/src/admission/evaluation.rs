@@ -5,9 +5,9 @@
 use stoa_cel::{OBJECT_COST_MAX, Value};
 use stoa_objects::registry::ResourceRegistry;
 
-use super::expression::{Expression, ExpressionError};
+use super::expression::{Compiled, Expression, ExpressionError};
 use super::inputs::{BindingFailure, Inputs, PolicyVariables, RequestData, params};
-use super::policy::{AdmissionPolicy, BoundPolicy, Compiled};
+use super::policy::{AdmissionPolicy, BoundPolicy};
 use super::versioned::VersionedObjects;
 use crate::staged_txn::StagedTxn;
 

@@ -198,6 +198,10 @@ pub(crate) fn is_identifier(name: &str) -> bool {
         && !stoa_cel::RESERVED_WORDS.contains(&name)
 }
 
+/// An expression that was compiled when the policy was written. If it no longer compiles, the
+/// policy fails.
+pub(super) type Compiled = Result<Expression, String>;
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

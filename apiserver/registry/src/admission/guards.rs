@@ -13,9 +13,6 @@ use stoa_objects::registry::builtin::admission::{
 use super::matching::AdmissionMatcher;
 use super::snapshot::AdmissionSnapshot;
 
-/// The annotation of a policy or a webhook configuration that lists the resources that need no rule.
-pub(crate) const EXEMPT_ANNOTATION: &str = "stoa.dev/exempt";
-
 /// A resource of Kubernetes' core group, and Stoa's own resource that does the same.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counterparts {
@@ -57,13 +54,6 @@ pub(crate) struct AdmissionGuard<'a> {
     matcher: &'a AdmissionMatcher,
     binding: Option<&'a AdmissionMatcher>,
     exempt: &'a [String],
-}
-
-/// Reads [`EXEMPT_ANNOTATION`].
-pub(super) fn exempt_resources(configuration: &Value) -> Vec<String> {
-    let list = configuration["metadata"]["annotations"][EXEMPT_ANNOTATION].as_str();
-    let names = list.into_iter().flat_map(|list| list.split(','));
-    names.map(|name| name.trim().to_owned()).collect()
 }
 
 /// Returns all that can reject or change an object.

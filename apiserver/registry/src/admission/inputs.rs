@@ -13,11 +13,10 @@ use stoa_objects::status::StatusError;
 use stoa_objects::user::{RequestAttributes, User};
 use stoa_objects::{keys, object};
 
-use super::expression::{Expression, ExpressionError};
-use super::matching::{AdmissionRequest, labels_match, with_type_meta};
-use super::policy::{AdmissionPolicy, Compiled, PolicyBinding};
+use super::expression::{Compiled, Expression, ExpressionError};
+use super::matching::{AdmissionRequest, labels_match, str_field, with_type_meta};
+use super::policy::{AdmissionPolicy, PolicyBinding};
 use super::review;
-use super::snapshot::str_field;
 use super::variables::{namespace_schema, request_schema};
 use super::versioned::{VersionedObjects, convert_by_webhook};
 use crate::admission::cel_authorizer::AdmissionAuthorizer;

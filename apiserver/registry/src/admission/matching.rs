@@ -302,6 +302,21 @@ pub(crate) fn name_of<'a>(object: Option<&'a Value>, old: Option<&'a Value>) -> 
         .map_or("", |object| metadata::text(object, "name"))
 }
 
+/// Returns a string field of a configuration, or "" if it is missing.
+pub(super) fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
+    value.get(field).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The annotation of a policy or a webhook configuration that lists the resources that need no rule.
+pub(crate) const EXEMPT_ANNOTATION: &str = "stoa.dev/exempt";
+
+/// Reads [`EXEMPT_ANNOTATION`].
+pub(super) fn exempt_resources(configuration: &Value) -> Vec<String> {
+    let list = configuration["metadata"]["annotations"][EXEMPT_ANNOTATION].as_str();
+    let names = list.into_iter().flat_map(|list| list.split(','));
+    names.map(|name| name.trim().to_owned()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,11 +12,9 @@ use stoa_objects::{metadata, partial, partial_structs};
 
 use super::audit_annotations::{self, AuditAnnotations};
 use super::evaluation::{self, PolicyResult, PolicyViolation};
-use super::expression::{Declarations, ExpectedType, Expression, VariableTypes};
-use super::guards::exempt_resources;
+use super::expression::{Compiled, Declarations, ExpectedType, Expression, VariableTypes};
 use super::inputs::{BindingFailure, PolicyVariables, namespace};
-use super::matching::{AdmissionMatcher, AdmissionRequest};
-use super::snapshot::str_field;
+use super::matching::{AdmissionMatcher, AdmissionRequest, exempt_resources, str_field};
 use crate::admission::redact;
 use crate::staged_txn::StagedTxn;
 
@@ -47,10 +45,6 @@ pub struct AdmissionPolicy {
     /// Stoa's resources that need no rule.
     pub(super) exempt: Vec<String>,
 }
-
-/// An expression that was compiled when the policy was written. If it no longer compiles, the
-/// policy fails.
-pub(super) type Compiled = Result<Expression, String>;
 
 #[derive(Debug)]
 pub(super) struct PolicyValidation {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde_json::Value;
 use stoa_objects::derived::{Derive, KeyRevision};
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::registry::builtin::admission::{
@@ -15,7 +14,8 @@ use stoa_store::KvItem;
 
 use super::matching::AdmissionMatcher;
 use super::policy::{ActivePolicy, AdmissionPolicy, PolicyBinding};
-use super::webhooks::AdmissionWebhook;
+use super::webhook_calls::WebhookCalls;
+use super::webhook_config::AdmissionWebhook;
 use crate::staged_txn::StagedTxn;
 
 /// All webhooks and policies in one view of the store.
@@ -174,7 +174,13 @@ impl MatchedResources {
     }
 }
 
-/// Returns a string field of a configuration, or "" if it is missing.
-pub(super) fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
-    value.get(field).and_then(Value::as_str).unwrap_or_default()
+/// The admission state that a verb needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AdmissionContext<'a> {
+    /// Webhooks and policies. None: admission is skipped.
+    pub snapshot: Option<&'a AdmissionSnapshot>,
+    /// The request's completed and pending webhook calls.
+    pub webhook_calls: Option<&'a WebhookCalls>,
+    /// True if nothing will be stored.
+    pub dry_run: bool,
 }

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use stoa_objects::registry::{ResourceDescriptor, ResourceRegistry};
 
 use super::expression::{Declarations, ExpectedType, Expression, VariableTypes};
-use super::snapshot::str_field;
+use super::matching::str_field;
 
 /// Maximum number of kinds checked, as in Kubernetes.
 const KINDS_MAX: usize = 10;

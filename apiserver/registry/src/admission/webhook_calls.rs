@@ -12,20 +12,8 @@ use stoa_objects::conversion::{self, PendingConversion};
 use stoa_objects::status::StatusError;
 
 use super::audit_annotations::AuditAnnotations;
-use super::review::AdmissionResponse;
-use super::snapshot::AdmissionSnapshot;
-use super::webhooks::AdmissionWebhook;
-
-/// The admission state that a verb needs.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AdmissionContext<'a> {
-    /// Webhooks and policies. None: admission is skipped.
-    pub snapshot: Option<&'a AdmissionSnapshot>,
-    /// The request's completed and pending webhook calls.
-    pub webhook_calls: Option<&'a WebhookCalls>,
-    /// True if nothing will be stored.
-    pub dry_run: bool,
-}
+use super::response::AdmissionResponse;
+use super::webhook_config::AdmissionWebhook;
 
 /// Identifies a webhook call and its result.
 pub type WebhookCallKey = [u8; 32];

@@ -10,41 +10,16 @@ use stoa_objects::status::StatusError;
 use stoa_objects::webhook::WebhookClientConfig;
 
 use super::evaluation;
-use super::guards::exempt_resources;
 use super::inputs::{Inputs, RequestData, namespace};
-use super::matching::{AdmissionMatcher, AdmissionRequest};
-use super::policy::{self, Compiled};
-use super::review::{self, AdmissionResponse};
-use super::snapshot::str_field;
+use super::matching::{AdmissionMatcher, AdmissionRequest, exempt_resources, str_field};
+use super::policy;
+use super::response::AdmissionResponse;
+use super::review;
 use super::versioned::{PatchApplier, VersionedObjects};
 use super::webhook_calls::{WebhookCall, WebhookCalls, WebhookResult};
+use super::webhook_config::AdmissionWebhook;
 use crate::admission::redact;
 use crate::staged_txn::StagedTxn;
-
-/// One webhook of a configuration.
-#[derive(Debug)]
-pub struct AdmissionWebhook {
-    /// The configuration's name.
-    pub configuration: String,
-    /// The configuration's revision.
-    pub revision: u64,
-    /// The webhook's name.
-    pub name: String,
-    /// Selects the requests that the webhook is called for.
-    pub matcher: AdmissionMatcher,
-    /// Its match conditions.
-    conditions: Vec<Compiled>,
-    /// Stoa's resources that need no rule.
-    pub(super) exempt: Vec<String>,
-    /// True if a failed call allows the request (`failurePolicy: Ignore`).
-    pub fails_open: bool,
-    /// True if it is called again after a later webhook changed the object.
-    pub is_reinvoked: bool,
-    /// The call timeout, in seconds.
-    pub timeout_s: u64,
-    /// How it is reached.
-    pub client: WebhookClientConfig,
-}
 
 impl AdmissionWebhook {
     /// All webhooks of a configuration.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use stoa_manifests::names;
 use stoa_manifests::validate::{SpecKind, placement};
 
+use super::defaulting;
 use super::pod::{self, PREEMPTION_POLICIES, SYSTEM_PRIORITIES};
 use super::{AgeFormatter, FieldCauses, KindStrategy, quantity};
 
@@ -15,7 +16,7 @@ const USER_PRIORITY_MAX: i32 = 1_000_000_000;
 impl KindStrategy for PriorityClass {
     fn set_defaults(&mut self) {
         self.value.get_or_insert(0);
-        pod::default_to(&mut self.preemption_policy, PREEMPTION_POLICIES[0]);
+        defaulting::default_to(&mut self.preemption_policy, PREEMPTION_POLICIES[0]);
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {

@@ -30,11 +30,10 @@ pub mod pair;
 use k8s_openapi::api::core::v1::{
     Container, EphemeralContainer, Pod, PodSpec, PodTemplate, Toleration,
 };
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use stoa_manifests::names;
 
+use super::defaulting::convert;
 use super::{AgeFormatter, FieldCauses, KindStrategy};
 use crate::kinds::ResourceStrategy;
 
@@ -157,11 +156,6 @@ pub(crate) fn default_tolerations(spec: &mut PodSpec) {
     }
 }
 
-/// Sets a text field if it is absent.
-pub(crate) fn default_to(field: &mut Option<String>, value: &str) {
-    field.get_or_insert_with(|| value.to_owned());
-}
-
 /// Returns the init containers and the main containers.
 pub(crate) fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.init_containers
@@ -191,11 +185,4 @@ fn is_sidecar(container: &Container) -> bool {
 /// Returns the fields that an ephemeral container has in common with a container.
 fn as_container(ephemeral: &EphemeralContainer) -> Container {
     convert(ephemeral)
-}
-
-/// Converts between two types by the fields that they have in common.
-pub(super) fn convert<T: DeserializeOwned + Default>(from: &impl Serialize) -> T {
-    let converted =
-        serde_json::to_value(from).and_then(|tree| stoa_manifests::codec::from_value(&tree));
-    converted.unwrap_or_default()
 }

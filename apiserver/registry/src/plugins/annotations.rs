@@ -17,7 +17,7 @@ use stoa_manifests::workload::{
 use stoa_objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use stoa_objects::status::StatusError;
 
-use crate::admission::guards::EXEMPT_ANNOTATION;
+use crate::admission::matching::EXEMPT_ANNOTATION;
 use crate::kinds::pod::task::PodAnnotations;
 use crate::kinds::task::pod_security::URI_HOSTS_ANNOTATION;
 use crate::plugins::{AdmissionAttributes, workload};

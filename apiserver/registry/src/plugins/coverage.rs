@@ -6,7 +6,8 @@ use stoa_manifests::kinds::GROUP;
 use stoa_objects::status::StatusError;
 use stoa_objects::{keys, partial};
 
-use crate::admission::guards::{self, Counterparts, EXEMPT_ANNOTATION, OwnWrite};
+use crate::admission::guards::{self, Counterparts, OwnWrite};
+use crate::admission::matching::EXEMPT_ANNOTATION;
 use crate::admission::quota::QuotaFields;
 use crate::admission::quota::scopes::{PRIORITY_CLASS, QuotaScopes};
 use crate::plugins::AdmissionAttributes;

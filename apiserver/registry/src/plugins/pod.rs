@@ -16,6 +16,7 @@ use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 
 use crate::admission::limits;
+use crate::kinds::defaulting;
 use crate::kinds::pod::pair::{read_task, updated_task_spec};
 use crate::kinds::pod::{self, PREEMPTION_POLICIES, SYSTEM_PRIORITIES, task};
 use crate::plugins::{AdmissionAttributes, limit_range, security};
@@ -185,7 +186,7 @@ fn service_account(
     (namespace, uid): (&str, &str),
     spec: &mut PodSpec,
 ) -> Result<(), String> {
-    pod::default_to(&mut spec.service_account_name, "default");
+    defaulting::default_to(&mut spec.service_account_name, "default");
     spec.service_account.clone_from(&spec.service_account_name);
     let name = spec.service_account_name.as_deref().unwrap_or_default();
     // The leader creates `default` shortly after its namespace, and the agent waits for it.

@@ -6,6 +6,7 @@
 
 mod array;
 mod dynamic;
+mod member_entry;
 mod step;
 
 use std::collections::BTreeSet;
@@ -33,7 +34,7 @@ use stoa_objects::status::{StatusCause, StatusError};
 pub use self::dynamic::{connect, delete, subresource};
 use self::step::AdmittedWrites::{All, Create, Object};
 use self::step::{AdmissionStep, CONFIGURED, step};
-use super::{member, update, validation};
+use super::{prepare, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
@@ -64,7 +65,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[TASKS], Object, namespace_uid::set_on_task),
     step(&[GROUPS], All, author::record),
     step(&[("batch", "jobs")], Create, after_each::bind_parents).reads_in_any_order(WORK),
-    step(ANY, Object, update::settle_generation),
+    step(ANY, Object, prepare::settle_generation),
     step(&[TASKS, GROUPS], Object, spec_change::apply).reads(&[AGENTS, FRAMEWORKS, POOLS]),
     step(&[TASKS, GROUPS], Object, dependencies::reset_conditions).reads_in_any_order(WORK),
     // The schema and the strategy. The plugins after this step get a valid object.
@@ -375,7 +376,7 @@ fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
     let mut causes = validation::new_causes(resource, &request.object, request.old);
     if !causes.is_empty() {
-        StatusCause::retain_new(&mut causes, &member::entry_errors(request));
+        StatusCause::retain_new(&mut causes, &member_entry::entry_errors(request));
     }
     resource.reject_invalid(&request.object, causes)
 }

@@ -6,10 +6,11 @@ use stoa_objects::registry::ResourceOrigin;
 use stoa_objects::status::{GroupResource, StatusCause, StatusError};
 use stoa_objects::{keys, metadata};
 
+use super::prepare::apply_strategy;
 use super::{PlannedResult, fields, pilot, pod_copy, size, validation, versions};
 use crate::draft::DraftObject;
 use crate::draft::pod_template::AdmittedPodTemplate;
-use crate::kinds::{self, ObjectChange};
+use crate::kinds;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::admit;
@@ -79,20 +80,6 @@ pub(crate) fn prepare(
         ));
     }
     Ok(admitted)
-}
-
-/// Drops the status of a new object, and applies the rules of its kind.
-pub(super) fn apply_strategy(
-    write: &ObjectWrite,
-    mut object: Value,
-    context: &WriteContext<'_>,
-) -> Result<DraftObject, StatusError> {
-    if write.resource.subresources.status {
-        object.as_object_mut().and_then(|map| map.remove("status"));
-    }
-    let mut object = object.into();
-    ObjectChange::new(write, context, None).prepare(&mut object)?;
-    Ok(object)
 }
 
 /// Checks that namespace and name agree with the URL.

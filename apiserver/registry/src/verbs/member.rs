@@ -1,17 +1,12 @@
 //! Writes a Task from its entry in a TaskGroup. Only the controllers do this, in a transaction.
 
 use serde_json::Value;
-use stoa_manifests::kinds::{GROUP, GroupMember, TaskGroup, group};
-use stoa_manifests::validate::validate;
+use stoa_manifests::kinds::group;
 use stoa_objects::body::ParsedBody;
-use stoa_objects::status::{StatusCause, StatusError};
-use stoa_objects::{keys, metadata};
+use stoa_objects::status::StatusError;
 
 use super::{PlannedResult, update, validation, versions};
-use crate::field::field;
-use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
-use crate::task_fields::TaskFields;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Replaces the task's spec. The body has the entry as `spec`, and preconditions as `metadata`.
@@ -35,42 +30,14 @@ pub(super) fn rewrite(
     update::replace(staged, write, &old, new, warnings, context)
 }
 
-/// Returns the errors of the stored entry from which the controllers write a member, and none for
-/// any other write. A member may have them, or a group that outlives a stricter rule could not run.
-pub(super) fn entry_errors(request: &AdmissionAttributes<'_>) -> Vec<StatusCause> {
-    if !request.write.is_task() || !request.context.user.is_system() {
-        return Vec::new();
-    }
-    let errors = stored_entry(request).map(|entry| validate("Task", &entry));
-    errors
-        .into_iter()
-        .flatten()
-        .map(StatusCause::from)
-        .collect()
-}
-
-fn stored_entry(request: &AdmissionAttributes<'_>) -> Option<Value> {
-    let task: &Value = &request.object;
-    let group = TaskFields::of(task).spec.group?;
-    let name = metadata::text(task, "name")
-        .strip_prefix(group)?
-        .strip_prefix('-')?;
-    let namespace = request.write.namespace.as_deref();
-    let key = keys::object(GROUP, "taskgroups", namespace, group);
-    let stored: Value = request.staged.peek(&key)?;
-    let mut entries = field!(TaskGroup, spec.tasks).items(&stored).iter();
-    entries
-        .find(|entry| field!(GroupMember, name).text(entry) == Some(name))
-        .cloned()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
     use stoa_objects::user::User;
 
-    use super::*;
     use crate::verbs::admit::fixture::{AdmissionFixture, object};
+    use stoa_manifests::kinds::GROUP;
+    use stoa_objects::keys;
 
     #[test]
     fn the_member_of_a_stored_group_may_have_the_errors_of_its_entry() {

@@ -14,6 +14,7 @@ pub mod pod_block;
 pub mod node;
 
 pub(super) mod claim;
+pub(crate) mod claim_objects;
 
 pub(super) mod restored_claim;
 

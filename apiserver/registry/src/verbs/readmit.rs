@@ -7,9 +7,8 @@ use stoa_objects::metadata;
 use stoa_objects::params::FieldValidation;
 use stoa_objects::status::StatusError;
 
-use super::create;
+use super::prepare;
 use super::validation::decode;
-use crate::verbs::update;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Returns the object that replaces `present`. `object` is a mutation's result, in the version of the request.
@@ -31,14 +30,14 @@ pub(crate) fn decode_mutated(
         FieldValidation::Ignore,
     )?;
     let object = match old {
-        Some(old) => update::merge(write, old, object, context)?,
+        Some(old) => prepare::merge(write, old, object, context)?,
         None => {
             let name = metadata::text(&object, "name").to_owned();
             metadata::restore_immutable(present, &mut object);
             if context.generated_name.is_some() && !name.is_empty() {
                 metadata::map_mut(&mut object).insert("name".into(), name.into());
             }
-            create::apply_strategy(write, object, context)?
+            prepare::apply_strategy(write, object, context)?
         }
     };
     let mut object = object.into_json();

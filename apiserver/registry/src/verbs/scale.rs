@@ -6,7 +6,9 @@ use stoa_objects::metadata;
 use stoa_objects::registry::{ResourceDescriptor, ResourceOrigin, ScalePaths};
 use stoa_objects::status::{StatusCause, StatusError};
 
-use super::{PlannedResult, ResultBody, admit, apply as apply_verb, patch, update, versions};
+use super::{
+    PlannedResult, ResultBody, admit, apply as apply_verb, patch_formats, update, versions,
+};
 use crate::kinds;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
@@ -113,7 +115,7 @@ fn requested(write: &ObjectWrite, before: &Value) -> Result<Value, StatusError> 
         apply_verb::check_kind(KIND.0, KIND.1, &write.input.value)?;
         json_patch::merge(&mut scale, &write.input.value);
     } else {
-        patch::apply_to(write, media, &mut scale)?;
+        patch_formats::apply_to(write, media, &mut scale)?;
     }
     Ok(scale)
 }

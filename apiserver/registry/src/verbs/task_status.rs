@@ -12,7 +12,7 @@ use stoa_objects::object::{FieldNames, ObjectText};
 use stoa_objects::params::FieldValidation;
 
 use super::paired::pod::UNREAD_TASK_FIELDS;
-use super::{PlannedResult, fields, patch, validation};
+use super::{PlannedResult, fields, patch_formats, validation};
 use crate::draft::DraftObject;
 use crate::eviction_migration;
 use crate::field::field;
@@ -63,7 +63,7 @@ pub(super) fn try_patch(
     let mut old = text.parse(parsed, stored.mod_revision);
     if !has_owners && context.user.is_system() && is_acknowledgement(write, media) {
         // No rule depends on the updates that are queued.
-        patch::apply_to(write, media, &mut old).ok()?;
+        patch_formats::apply_to(write, media, &mut old).ok()?;
         staged.put_encoded(&key, text.encode(&old, parsed));
         return Some(PlannedResult::stored(write, 200, key, Vec::new()));
     }
@@ -147,7 +147,7 @@ fn patched(write: &ObjectWrite, media: BodyMediaType, old: &Value) -> Option<Val
 
     let status = old.get("status")?;
     let mut object = Value::from_iter([("status", status.clone())]);
-    patch::apply_to(write, media, &mut object).ok()?;
+    patch_formats::apply_to(write, media, &mut object).ok()?;
     let body = ParsedBody::from_value(object);
     let (mut object, _) =
         validation::decode(&write.resource, body, FieldValidation::Strict).ok()?;

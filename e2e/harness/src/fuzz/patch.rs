@@ -7,7 +7,7 @@ use serde_json::Value;
 use stoa_objects::body::{self, BodyMediaType, ParsedBody, RawBody};
 use stoa_objects::object::{DEPTH_MAX, depth};
 use stoa_objects::params::FieldValidation;
-use stoa_registry::verbs::patch::apply_to;
+use stoa_registry::verbs::patch_formats::apply_to;
 use stoa_registry::write::{ObjectWrite, WriteAction};
 
 use super::decode::resource;

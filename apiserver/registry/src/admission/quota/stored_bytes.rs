@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
-use stoa_manifests::resources::Milli;
 use stoa_manifests::stored_bytes::{FULL_ANNOTATION, NamespaceBytes, QUOTA_ENTRY, StoredBytesList};
 use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object};
@@ -17,11 +16,9 @@ use stoa_store::StoreView;
 use super::displacement::{NewWork, NewWorkClass};
 use super::displacement_plan::DisplacementPlan;
 use super::measure::units;
+use super::usage::{STEP_BYTES, rounded, used_bytes};
 use super::{ExceededLimit, QuotaChange, QuotaMeasure, set_status_amount};
 use crate::staged_txn::StagedTxn;
-
-/// `status.used` is rounded up to this, so that few writes change it.
-const STEP_BYTES: usize = 16 << 10;
 
 /// Enough to renew a Lease, or to suspend or stop a workload, with a new entry in `managedFields`.
 pub const SMALL_UPDATE_BYTES: usize = 1 << 10;
@@ -71,7 +68,7 @@ pub(crate) fn charge(
         .plan
         .with(change.namespace, |planned| planned.freed_bytes);
     let used = staged
-        .add_namespace_bytes(change.namespace, added, used)
+        .add_namespace_bytes(change.namespace, added, used_bytes)
         .saturating_sub(freed);
     // A full namespace must keep its leaders, and be able to stop its workloads.
     let is_small_update = change.old.is_some() && added <= SMALL_UPDATE_BYTES;
@@ -164,7 +161,7 @@ fn quota_refusing_launch(
     let (limit, key) = lowest_limit(staged, namespace)?;
     // A very small quota would otherwise be full from the start.
     let added = LAUNCH_BYTES.min(limit / 4).max(1);
-    let used = used(staged.view(), namespace);
+    let used = used_bytes(staged.view(), namespace);
     if used + added <= limit {
         return None;
     }
@@ -197,17 +194,6 @@ fn lowest_limit(staged: &StagedTxn, namespace: &str) -> Option<(usize, Bytes)> {
         Some((usize::try_from(limit.get() / 1_000).ok()?, key))
     });
     limits.min()
-}
-
-/// Returns what counts towards the limit. The quotas do not, or each recount would change the result.
-pub(crate) fn used(view: &StoreView, namespace: &str) -> usize {
-    let prefix = keys::object("", QUOTAS, Some(namespace), "");
-    let of_quotas: usize = view.sizes(&prefix).map(|(_, size)| size).sum();
-    view.scope_bytes(namespace).saturating_sub(of_quotas)
-}
-
-pub(super) fn rounded(bytes: usize) -> Milli {
-    units(bytes.next_multiple_of(STEP_BYTES))
 }
 
 /// Measures all namespaces. Visits every key.

@@ -9,12 +9,10 @@ use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object, partial};
 use stoa_store::{KvItem, StoreView};
 
-use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage};
+use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage, units};
 use super::scopes::QuotaScopes;
 use super::usage_by_key::UsageByKey;
-use super::{
-    CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, stored_bytes, sum, uploaded_bytes,
-};
+use super::{CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, sum, uploaded_bytes};
 use crate::field::field;
 use crate::staged_txn::StagedTxn;
 
@@ -70,7 +68,7 @@ pub(crate) fn status(
                 measure::units(cache.tasks.object_count() - waiting.count())
             }
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
-            QuotaMeasure::StoredBytes => stored_bytes::rounded(stored_bytes::used(view, namespace)),
+            QuotaMeasure::StoredBytes => rounded(used_bytes(view, namespace)),
             QuotaMeasure::UploadedBytes => {
                 let prefix = keys::object(GROUP, "uploads", Some(namespace), "");
                 let read = |item: &KvItem| Some(object::decode_as::<Upload>(&item.value)?.spec);
@@ -161,4 +159,18 @@ pub fn recount(
             staged.put(&key, counted);
         }
     }
+}
+
+/// `status.used` is rounded up to this, so that few writes change it.
+pub(super) const STEP_BYTES: usize = 16 << 10;
+
+/// Returns what counts towards the limit. The quotas do not, or each recount would change the result.
+pub(crate) fn used_bytes(view: &StoreView, namespace: &str) -> usize {
+    let prefix = keys::object("", QUOTAS, Some(namespace), "");
+    let of_quotas: usize = view.sizes(&prefix).map(|(_, size)| size).sum();
+    view.scope_bytes(namespace).saturating_sub(of_quotas)
+}
+
+pub(super) fn rounded(bytes: usize) -> Milli {
+    units(bytes.next_multiple_of(STEP_BYTES))
 }

@@ -9,7 +9,7 @@ use stoa_manifests::names;
 
 use super::{IPV4_ONLY, PORTS, abbreviated, ipv4_address, port_label, protocols};
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 /// The label that names the Service of an EndpointSlice.

@@ -12,7 +12,7 @@ use stoa_manifests::validate::container::port_name;
 
 use super::{PORTS, abbreviated, host_name, ip_address, joined};
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 /// The name of the IngressClass that the agents serve.

@@ -13,7 +13,7 @@ use stoa_manifests::validate::placement::selector;
 
 use super::{PORTS, PROTOCOLS, cidr, parse_cidr};
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 const POLICY_TYPES: [&str; 2] = ["Ingress", "Egress"];

@@ -8,7 +8,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use stoa_manifests::kinds::TaskSpec;
 use stoa_manifests::sizes;
 
-use super::{DEFAULT_SCHEDULER, as_container, containers_mut, convert, default_to, resources};
+use super::{DEFAULT_SCHEDULER, as_container, containers_mut, resources};
+use crate::kinds::defaulting::{convert, default_to};
 use crate::kinds::quantity;
 use crate::kinds::storage::claim;
 

@@ -15,9 +15,8 @@ use stoa_manifests::workload::pod_has_peers;
 
 pub(crate) use self::annotations::PodAnnotations;
 use super::volumes::ephemeral_claim_name;
-use super::{
-    DEFAULT_SCHEDULER, SYSTEM_PRIORITIES, as_container, containers, convert, runs_processes,
-};
+use super::{DEFAULT_SCHEDULER, SYSTEM_PRIORITIES, as_container, containers, runs_processes};
+use crate::kinds::defaulting::convert;
 use crate::kinds::node::UNSCHEDULABLE_TAINT;
 
 /// The domain of the names of Pods that have a subdomain.

@@ -2,27 +2,17 @@
 //! controllers compare the template of a Deployment with those of its ReplicaSets.
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use stoa_manifests::names;
 use stoa_objects::metadata::ANNOTATION_BYTES_MAX;
 
 use super::{defaults, validate};
+use crate::kinds::defaulting::omit_empty_metadata;
 use crate::kinds::{FieldCauses, KindStrategy};
 
 pub(in crate::kinds) fn set_defaults(template: &mut PodTemplateSpec) {
     // Go's encoder writes the metadata even if it is empty.
     omit_empty_metadata(template.metadata.get_or_insert_default());
     defaults::template(template.spec.get_or_insert_default());
-}
-
-/// Removes the empty fields of a template's metadata, as Go's encoder does.
-pub(in crate::kinds) fn omit_empty_metadata(metadata: &mut ObjectMeta) {
-    metadata.labels.take_if(|all| all.is_empty());
-    metadata.annotations.take_if(|all| all.is_empty());
-    metadata.finalizers.take_if(|all| all.is_empty());
-    for text in [&mut metadata.name, &mut metadata.namespace] {
-        text.take_if(|text| text.is_empty());
-    }
 }
 
 /// Returns the Pod that a template describes, before admission.

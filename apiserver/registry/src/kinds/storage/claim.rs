@@ -19,8 +19,8 @@ use super::{
     validate_access_modes, validate_positive_size, validate_size, validate_volume_mode,
 };
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::{convert, default_to, template};
-use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
+use crate::kinds::defaulting::{convert, default_to};
+use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy, STATUS, defaulting, quantity};
 
 const IMMUTABLE: &str =
     "spec is immutable after creation except resources.requests for bound claims";
@@ -197,7 +197,7 @@ fn validate_resources(causes: &mut FieldCauses, resources: &VolumeResourceRequir
 
 /// Defaults the template of a Pod's `ephemeral` volume.
 pub(in crate::kinds) fn set_ephemeral_defaults(claim: &mut PersistentVolumeClaimTemplate) {
-    template::omit_empty_metadata(claim.metadata.get_or_insert_default());
+    defaulting::omit_empty_metadata(claim.metadata.get_or_insert_default());
     set_spec_defaults(&mut claim.spec);
 }
 
@@ -224,7 +224,7 @@ pub(in crate::kinds) fn validate_ephemeral(
 
 /// Defaults one of a StatefulSet's `volumeClaimTemplates`.
 pub(in crate::kinds) fn set_template_defaults(claim: &mut PersistentVolumeClaim) {
-    template::omit_empty_metadata(&mut claim.metadata);
+    defaulting::omit_empty_metadata(&mut claim.metadata);
     claim.set_defaults();
 }
 

@@ -10,7 +10,7 @@ use stoa_manifests::storage::LOCAL_DRIVER;
 
 use super::{PARAMETER_BYTES_MAX, text_cell, validate_reclaim_policy};
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 /// Marks the class of claims that name none.

@@ -12,7 +12,7 @@ use stoa_manifests::validate::placement;
 
 use super::{PARAMETER_BYTES_MAX, UNSET, text_cell, validate_driver_name, validate_size};
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 /// The values of `fsGroupPolicy`, the default last.

@@ -13,7 +13,7 @@ use super::{
     validate_access_modes, validate_driver_name, validate_positive_size, validate_reclaim_policy,
     validate_volume_mode,
 };
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 /// The supported sources.

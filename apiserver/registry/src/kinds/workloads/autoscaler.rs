@@ -11,7 +11,7 @@ use stoa_manifests::resources::Milli;
 
 use super::{STATUS, count_cell};
 use crate::kinds::causes::{FieldCauses, indexed};
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, KindStrategy, quantity};
 
 /// The number of metrics that the column Targets shows.

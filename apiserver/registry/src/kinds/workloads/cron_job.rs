@@ -7,7 +7,7 @@ use serde_json::Value;
 use stoa_cron::{Schedule, ScheduleError};
 
 use super::{NONE, STATUS, job, validate_counts, with_wide_cells};
-use crate::kinds::pod::default_to;
+use crate::kinds::defaulting::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 /// The name of each Job adds 11 characters, and must fit into the value of a label.

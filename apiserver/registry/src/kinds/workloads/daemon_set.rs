@@ -9,7 +9,8 @@ use super::{
     ROLLING_UPDATE, STATUS, count_cell, selector_cell, selector_of, validate_counts,
     validate_replicated, validate_rollout_limits, with_wide_cells,
 };
-use crate::kinds::pod::{default_to, template};
+use crate::kinds::defaulting::default_to;
+use crate::kinds::pod::template;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 /// Counts the changes of the template. Each Pod has its value in a label.

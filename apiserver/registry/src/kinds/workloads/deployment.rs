@@ -8,7 +8,8 @@ use super::{
     ROLLING_UPDATE, STATUS, count_cell, ratio_cell, validate_counts, validate_replica_status,
     validate_replicated, validate_rollout_limits, with_wide_cells,
 };
-use crate::kinds::pod::{default_to, template};
+use crate::kinds::defaulting::default_to;
+use crate::kinds::pod::template;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 impl KindStrategy for Deployment {

@@ -22,7 +22,8 @@ use super::{
     with_wide_cells,
 };
 use crate::duration::human_duration;
-use crate::kinds::pod::{containers, containers_mut, default_to, template};
+use crate::kinds::defaulting::default_to;
+use crate::kinds::pod::{containers, containers_mut, template};
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";

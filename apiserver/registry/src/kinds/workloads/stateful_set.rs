@@ -10,7 +10,8 @@ use super::{
     ROLLING_UPDATE, STATUS, ratio_cell, validate_counts, validate_replica_status,
     validate_replicated, validate_rollout_limits, with_wide_cells,
 };
-use crate::kinds::pod::{default_to, template};
+use crate::kinds::defaulting::default_to;
+use crate::kinds::pod::template;
 use crate::kinds::storage::claim;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 

@@ -14,12 +14,13 @@ use crate::admission::mutation::PolicyMutator;
 use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::versioned::{PatchApplier, VersionedObjects};
 use crate::admission::webhook_calls::WebhookCalls;
-use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
+use crate::admission::webhook_config::AdmissionWebhook;
+use crate::admission::webhooks::{self, WebhookDispatch};
 use crate::admission::{cel_authorizer, policy};
 use crate::kinds;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
-use crate::verbs::{patch, readmit};
+use crate::verbs::{patch_formats, readmit};
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// The policies and webhooks on their way through one write.
@@ -193,7 +194,7 @@ fn patched(
     patch: &Value,
 ) -> Result<Value, StatusError> {
     let mut object = seen.object.clone();
-    patch::json_patch(write, patch, &mut object)
+    patch_formats::json_patch(write, patch, &mut object)
         .map_err(|error| StatusError::internal(error.message()))?;
     if !object.is_object() {
         return Err(StatusError::internal(

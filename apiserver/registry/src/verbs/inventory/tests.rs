@@ -254,7 +254,7 @@ fn bound() -> AdmissionFixture {
 fn the_snapshots_deletion_of_a_claim_that_was_kept_deletes_no_data() {
     let mut cluster = bound();
     let removed = cluster.plan(|staged, _| {
-        let key = paired::claim::claim_key("n", "x");
+        let key = paired::claim_objects::claim_key("n", "x");
         staged.read(&key).unwrap();
         staged.remove(&key);
         Ok(Vec::new())

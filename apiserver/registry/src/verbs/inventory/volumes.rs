@@ -11,8 +11,8 @@ use stoa_manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord, KnownVolume};
 use stoa_manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
 
 use super::{InventoryPlan, key_of, own_key};
-use crate::verbs::paired::claim::has_data;
 use crate::verbs::paired::claim_import::superseded_name;
+use crate::verbs::paired::claim_objects::has_data;
 
 impl InventoryPlan<'_, '_> {
     /// Returns `None` if the volume is left without an object.

@@ -21,7 +21,8 @@ use stoa_manifests::kinds::{Agent, CsiPlugin, GROUP, VolumeObject};
 use stoa_manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiVolumeAccess};
 use stoa_objects::keys;
 
-use super::claim::{mark_deleted, persistent_volume_key, volume_key};
+use super::claim::mark_deleted;
+use super::claim_objects::{persistent_volume_key, volume_key};
 use super::{put, read};
 use crate::staged_txn::StagedTxn;
 use crate::verbs::delete;

@@ -8,37 +8,22 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::ResourceExt;
-use serde::de::DeserializeOwned;
-use stoa_manifests::codec;
 use stoa_manifests::csi::PROVISIONER_ANNOTATIONS;
-use stoa_manifests::kinds::{GROUP, VolumeObject, VolumePhase};
+use stoa_manifests::kinds::{GROUP, VolumeObject};
 use stoa_manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord};
-use stoa_manifests::storage::import::AGENT_DELETED;
 use stoa_manifests::storage::{
-    self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
-    PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE,
+    self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER, VOLUME_NAMESPACE,
 };
+use stoa_objects::keys;
 use stoa_objects::status::{GroupResource, StatusError};
-use stoa_objects::{keys, object};
 
+use super::claim_objects::{
+    CLAIMS, PERSISTENT_VOLUMES, claim_key_of, deleting_provisioner, has_data,
+    persistent_volume_key, stored, volume_key,
+};
 use super::{RemovedObjects, claim_import, put, read, remove, retained_volume};
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
-
-pub(super) const CLAIMS: &str = "persistentvolumeclaims";
-pub(super) const PERSISTENT_VOLUMES: &str = "persistentvolumes";
-
-pub(crate) fn claim_key(namespace: &str, name: &str) -> Bytes {
-    keys::object("", CLAIMS, Some(namespace), name)
-}
-
-pub(crate) fn persistent_volume_key(name: &str) -> Bytes {
-    keys::object("", PERSISTENT_VOLUMES, None, name)
-}
-
-pub(crate) fn volume_key(name: &str) -> Bytes {
-    keys::object(GROUP, "volumes", Some(VOLUME_NAMESPACE), name)
-}
 
 /// Completes a plan's writes of claims, PersistentVolumes and their Volumes.
 ///
@@ -96,30 +81,6 @@ fn claim_of_deleted_data(staged: &mut StagedTxn, name: &str) -> Option<String> {
     let to = storage::claim_ref(&volume)?;
     let claim = format!("{}/{}", to.namespace.as_ref()?, to.name.as_ref()?);
     (volume.status?.phase? == "Bound").then_some(claim)
-}
-
-pub(crate) fn has_data(volume: &VolumeObject) -> bool {
-    let phase = volume.status.as_ref().map(|status| status.phase);
-    // A Volume that was Pending when its Agent was deleted keeps that phase.
-    let reason = volume
-        .condition("Ready")
-        .and_then(|condition| condition.reason.as_deref());
-    volume.metadata.deletion_timestamp.is_none()
-        && phase != Some(VolumePhase::Lost)
-        && reason != Some(AGENT_DELETED)
-}
-
-/// Returns an object as it was before the plan.
-pub(super) fn stored<T: DeserializeOwned>(staged: &StagedTxn, key: &Bytes) -> Option<T> {
-    codec::from_value::<T>(&object::decode(
-        &staged.vault().open(staged.view().get(key)?),
-    ))
-    .ok()
-}
-
-pub(super) fn claim_key_of(volume: &PersistentVolume) -> Option<Bytes> {
-    let to = storage::claim_ref(volume)?;
-    Some(claim_key(to.namespace.as_ref()?, to.name.as_ref()?))
 }
 
 fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
@@ -247,17 +208,6 @@ fn phase(
             Some("no claim has the uid in spec.claimRef; remove that uid to bind the volume"),
         ),
     }
-}
-
-/// Returns the provisioner that must delete a released volume.
-pub(super) fn deleting_provisioner(volume: &PersistentVolume) -> Option<String> {
-    let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
-    if policy.as_deref() != Some("Delete") {
-        return None;
-    }
-
-    let annotations = volume.metadata.annotations.as_ref()?;
-    annotations.get(PROVISIONED_BY_ANNOTATION).cloned()
 }
 
 pub(super) fn mark_deleted(metadata: &mut ObjectMeta, context: &WriteContext<'_>) {

@@ -26,7 +26,9 @@ use stoa_manifests::storage::{
 use stoa_objects::keys;
 use stoa_objects::status::{GroupResource, StatusError};
 
-use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
+use super::claim_objects::{
+    CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key,
+};
 use super::{claim_import, new_metadata, put, read, restored_claim, retained_volume};
 use crate::field::field;
 use crate::plugins::pool_access;

@@ -21,8 +21,8 @@ use stoa_manifests::storage::{
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
 
-use super::claim::{claim_key, persistent_volume_key, volume_key};
 use super::claim_binding::{class_key, local_persistent_volume};
+use super::claim_objects::{claim_key, persistent_volume_key, volume_key};
 use super::{put, read, remove_annotation};
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;

@@ -9,7 +9,7 @@ use stoa_manifests::restore;
 use stoa_manifests::storage::{PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE};
 use stoa_objects::keys;
 
-use super::claim::{deleting_provisioner, persistent_volume_key, volume_key};
+use super::claim_objects::{deleting_provisioner, persistent_volume_key, volume_key};
 use super::{put, read};
 use crate::staged_txn::StagedTxn;
 

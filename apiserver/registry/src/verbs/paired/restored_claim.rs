@@ -9,7 +9,7 @@ use stoa_manifests::restore::ClaimRecord;
 use stoa_manifests::storage;
 use stoa_objects::{keys, metadata};
 
-use super::claim::{claim_key, claim_key_of, has_data, persistent_volume_key, volume_key};
+use super::claim_objects::{claim_key, claim_key_of, has_data, persistent_volume_key, volume_key};
 use super::{put, read};
 use crate::staged_txn::StagedTxn;
 

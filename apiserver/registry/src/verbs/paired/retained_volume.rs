@@ -10,7 +10,7 @@ use stoa_manifests::storage::import::SUPERSEDED_UID;
 use stoa_manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use stoa_objects::keys;
 
-use super::claim::{
+use super::claim_objects::{
     PERSISTENT_VOLUMES, deleting_provisioner, has_data, persistent_volume_key, stored, volume_key,
 };
 use super::{put, read, remove_annotation};

@@ -20,7 +20,7 @@ use crate::authorize::Authorizer;
 use crate::testing::REGISTRY;
 use crate::verbs::accept::binding;
 use crate::verbs::accept::placement::TaskPlacement;
-use crate::verbs::paired;
+use crate::verbs::{paired, patch};
 use crate::write::WriteAction;
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 123_456_000);

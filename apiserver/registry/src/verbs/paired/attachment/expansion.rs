@@ -5,10 +5,10 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Persis
 use stoa_manifests::csi::{self, RESIZE_PENDING};
 use stoa_manifests::storage;
 
-use super::super::claim::{claim_key, persistent_volume_key};
 use super::super::{put, read};
 use super::{attached_to, attachment_names};
 use crate::staged_txn::StagedTxn;
+use crate::verbs::paired::claim_objects::{claim_key, persistent_volume_key};
 
 /// Returns the size to which a node must enlarge the file system, if the volume's claim awaits that.
 pub(super) fn awaited_bytes(staged: &mut StagedTxn, volume: &PersistentVolumeSpec) -> Option<i64> {

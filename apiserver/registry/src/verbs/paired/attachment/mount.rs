@@ -18,13 +18,13 @@ use stoa_manifests::selector::matches_node;
 use stoa_manifests::wire::CsiVolumeAccess;
 use stoa_objects::keys;
 
-use super::super::claim::{persistent_volume_key, volume_key};
 use super::super::{new_metadata, read};
 use super::{
     STORAGE_GROUP, attached_to, attachment_key, attachment_names, expansion, hand_to_node,
     plugin_of, set_acting_agent, store,
 };
 use crate::staged_txn::StagedTxn;
+use crate::verbs::paired::claim_objects::{persistent_volume_key, volume_key};
 use crate::write::WriteContext;
 
 /// Attaches a volume of the task with this namespace, name and uid.

@@ -5,9 +5,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::storage::{self, FILLING_UP};
 
-use super::super::claim::claim_key;
 use super::super::{put, read};
 use crate::staged_txn::StagedTxn;
+use crate::verbs::paired::claim_objects::claim_key;
 
 /// Bounds what an agent can add to a claim.
 const MESSAGE_CHARS_MAX: usize = 256;
