@@ -8,3 +8,4 @@ pub(crate) mod options;
 mod srun;
 #[cfg(feature = "server")]
 mod step;
+mod unsupported;

@@ -58,11 +58,12 @@ use crate::quote::quoted;
 use crate::runtime;
 use crate::source::LoadedManifests;
 use crate::{ambient, output};
+use child::ChildEvent;
 pub(crate) use flags::Args;
 use layout::UpDataDir;
 use plan::LocalClusterPlan;
 use ports::ReservedPorts;
-use processes::{ChildEvent, LocalProcesses};
+use processes::LocalProcesses;
 use running::{PidFile, UpState};
 
 /// Startup timeout for the servers. The slow part is the fsync of the first log entries.

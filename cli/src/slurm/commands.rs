@@ -13,20 +13,11 @@ use stoa_agent::procs;
 use stoa_agent::script::{DIR_VARIABLE, REQUESTS, SLURM_COMMANDS, SLURM_VERB, ScriptRequest};
 
 use super::step;
+use super::unsupported::Unsupported;
 use crate::output;
 
 /// Leaves space for escapes in one atomic write to a pipe.
 const MESSAGE_CHARS_MAX: usize = 500;
-
-/// Why a call cannot be honoured, and what to do instead.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unsupported(pub(super) String);
-
-impl From<io::Error> for Unsupported {
-    fn from(error: io::Error) -> Self {
-        Self(error.to_string())
-    }
-}
 
 /// Runs the command, if this program was called as one of Slurm's.
 pub(crate) fn main() -> Option<ExitCode> {

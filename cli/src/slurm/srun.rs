@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use stoa_agent::script::STEP_MARKER;
 
-use super::commands::Unsupported;
 use super::export::Export;
 use super::options::{OptionTable, parse_count, parse_gpus, per_node};
+use super::unsupported::Unsupported;
 
 const HONOURED: &str = "chdir/D= cpus-per-task/c= error/e= exact exclusive? export= gpus/G= gpus-per-node= gpus-per-task= gres= \
     job-name/J= kill-on-bad-exit/K? label/l mpi= nodelist/w= nodes/N= ntasks/n= ntasks-per-node= open-mode= output/o= \

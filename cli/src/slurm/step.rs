@@ -17,8 +17,8 @@ use stoa_agent::script::{BIN, DIR_VARIABLE};
 
 use self::slots::StepSlots;
 use self::streams::StepStreams;
-use super::commands::Unsupported;
 use super::srun::{StepPlan, Variables};
+use super::unsupported::Unsupported;
 use crate::output;
 
 /// The first argument of the `srun` that becomes a task.

@@ -12,7 +12,6 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::processes::ChildEvent;
 use super::termination::StopTimeout;
 use crate::exit::CliError;
 
@@ -180,4 +179,13 @@ fn describe_exit(status: std::io::Result<ExitStatus>) -> String {
         },
         Err(error) => format!("could not be waited for: {error}"),
     }
+}
+
+/// An event from a child process.
+#[derive(Debug)]
+pub(crate) enum ChildEvent {
+    /// A message to print.
+    Message(String),
+    /// The process failed to start, so `up` must exit.
+    Fatal(CliError),
 }

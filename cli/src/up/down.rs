@@ -8,7 +8,7 @@ use rustix::process::geteuid;
 use super::flags::UpDataDirFlags;
 use super::layout::UpDataDir;
 use super::plan::LocalClusterPlan;
-use super::rootless::{self, HolderRequest, RootlessNamespaces};
+use super::rootless::{HolderRequest, RootlessNamespaces};
 use super::running::{self, UpState};
 use super::status::no_cluster;
 use super::{deleted, ownership, termination};
@@ -116,7 +116,7 @@ fn remove_agent_dirs(dirs: &[PathBuf]) -> CliResult {
     for dir in dirs {
         let remove = HolderRequest::Remove(dir.into());
         let removed = remove.perform().or_else(|_denied| {
-            let mut namespaces = RootlessNamespaces::create(rootless::own_user())?;
+            let mut namespaces = RootlessNamespaces::create(ownership::own_user())?;
             namespaces.call(&remove).map_err(|error| error.to_string())
         });
         removed.map_err(|cause| cannot_delete(dir).with_cause(cause))?;

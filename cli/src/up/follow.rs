@@ -6,7 +6,8 @@ use stoa_manifests::duration::Span;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::processes::{ChildEvent, LocalProcesses};
+use super::child::ChildEvent;
+use super::processes::LocalProcesses;
 use super::{START_TIMEOUT, UpSession, detach, report};
 use crate::apply::{self, Applied};
 use crate::cluster::ClusterConnection;

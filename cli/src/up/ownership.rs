@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use rustix::process::geteuid;
+use rustix::process::{getegid, geteuid};
 use stoa_agent::SubordinateIds;
 
-use super::rootless::own_user;
 use crate::exit::{CliError, CliResult};
 use crate::local_dirs::sudo_user;
 use crate::quote::quoted;
@@ -104,4 +103,9 @@ fn is_foreign(path: &Path) -> bool {
     let subordinate = SubordinateIds::of(own_user()).users.unwrap_or_default();
     let owner = fs::symlink_metadata(path).map(|found| found.uid());
     owner.is_ok_and(|uid| uid != geteuid().as_raw() && !subordinate.contains(&uid))
+}
+
+/// Returns this process's UID and GID.
+pub(super) fn own_user() -> (u32, u32) {
+    (geteuid().as_raw(), getegid().as_raw())
 }

@@ -9,10 +9,11 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::child::{ChildCommand, ChildRunner};
+use super::child::{ChildCommand, ChildEvent, ChildRunner};
 use super::layout::UpDataDir;
+use super::ownership;
 use super::plan::{LocalClusterPlan, PlannedLocalAgent, PlannedReplica};
-use super::rootless::{self, RootlessNamespaces, uplink};
+use super::rootless::{RootlessNamespaces, uplink};
 use crate::exit::{CliError, CliResult};
 
 /// Messages buffered while the display is busy.
@@ -20,15 +21,6 @@ const BACKLOG: usize = 64;
 
 /// Limits the C library's malloc arenas. Its default of eight per core wastes memory.
 const MALLOC_ARENA_ENV: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
-
-/// An event from a child process.
-#[derive(Debug)]
-pub(crate) enum ChildEvent {
-    /// A message to print.
-    Message(String),
-    /// The process failed to start, so `up` must exit.
-    Fatal(CliError),
-}
 
 /// The settings of the agents that are not in the plan.
 #[derive(Clone, Debug)]
@@ -112,7 +104,7 @@ impl LocalProcesses {
         if !is_wanted {
             return vec!["  images      cannot run with --no-user-namespace".to_owned()];
         }
-        let namespaces = match RootlessNamespaces::create(rootless::own_user()) {
+        let namespaces = match RootlessNamespaces::create(ownership::own_user()) {
             Ok(namespaces) => self.namespaces.insert(namespaces),
             Err(remedy) => return vec![format!("  images      cannot run: {remedy}")],
         };

@@ -14,12 +14,13 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, geteuid, pidfd_open};
 use stoa_agent::FindingLevel::Warning;
 use stoa_agent::{HostFinding, SubordinateIds};
 use tokio::net::unix::pipe::Receiver;
 
 pub(super) use self::holder::HolderRequest;
+use super::ownership::own_user;
 use crate::agent::own_program;
 use crate::output;
 
@@ -94,11 +95,6 @@ pub(super) struct RootlessNamespaces {
     holder: Child,
     /// What the host must change, if the user namespace has no subordinate IDs.
     pub(super) single_user_remedy: Option<String>,
-}
-
-/// Returns this process's UID and GID.
-pub(super) fn own_user() -> (u32, u32) {
-    (geteuid().as_raw(), getegid().as_raw())
 }
 
 impl RootlessNamespaces {

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use kube::{Resource, ResourceExt};
-use serde_json::json;
-use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
+use serde_json::{Value, json};
+use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use stoa_manifests::kinds::{
     Conversion, Framework, OfferSpec, Reservation, ReservationSpec, Task, TaskGroup, VolumeObject,
 };
 use stoa_manifests::resources::{DISK, Milli, Resources};
-
-use crate::request::operation;
 
 /// An object that a scheduler can create. Each kind converts with `into`.
 #[derive(Clone, Debug, PartialEq)]
@@ -264,6 +262,26 @@ fn name_and_resources(reservation: &Reservation) -> (String, Resources) {
 fn set_if_empty(field: &mut String, default: &str) {
     if field.is_empty() {
         default.clone_into(field);
+    }
+}
+
+pub(crate) fn operation<K: Resource<DynamicType = ()>>(
+    namespace: &str,
+    name: &str,
+    verb: TransactionVerb,
+    body: Value,
+) -> TransactionOperation {
+    let target = TransactionTarget {
+        api_version: K::api_version(&()).into(),
+        resource: K::plural(&()).into(),
+        namespace: Some(namespace.to_owned()),
+        name: name.to_owned(),
+    };
+    TransactionOperation {
+        target,
+        subresource: None,
+        verb,
+        body,
     }
 }
 

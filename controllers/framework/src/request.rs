@@ -7,13 +7,14 @@ use kube::core::response::StatusCause;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 use stoa_client::FailureStatus;
-use stoa_manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
+use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::kinds::{
     Acceptance, AcceptedTask, AgentChoice, ChoiceRequest, Framework, Offer, Refusal, Task,
 };
 use stoa_manifests::resources::Resources;
 use stoa_manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 
+use crate::change::operation;
 use crate::offer::PlannedLaunch;
 use crate::{AcceptRefusal, AgentOffer, RefusalCause};
 
@@ -182,26 +183,6 @@ fn response(namespace: &str, offer: &str, subresource: &str, body: Value) -> Tra
     TransactionOperation {
         subresource: Some(subresource.to_owned()),
         ..operation::<Offer>(namespace, offer, TransactionVerb::Create, body)
-    }
-}
-
-pub(crate) fn operation<K: Resource<DynamicType = ()>>(
-    namespace: &str,
-    name: &str,
-    verb: TransactionVerb,
-    body: Value,
-) -> TransactionOperation {
-    let target = TransactionTarget {
-        api_version: K::api_version(&()).into(),
-        resource: K::plural(&()).into(),
-        namespace: Some(namespace.to_owned()),
-        name: name.to_owned(),
-    };
-    TransactionOperation {
-        target,
-        subresource: None,
-        verb,
-        body,
     }
 }
 

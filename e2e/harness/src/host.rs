@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
@@ -173,6 +174,20 @@ fn run_with(lock: TestResult<HostLock>, test: impl AsyncFnOnce() -> TestResult<(
     if let Err(error) = outcome {
         panic!("{error}");
     }
+}
+
+/// Runs a system tool and returns its stdout.
+pub(crate) fn run_tool(line: &str) -> TestResult<String> {
+    let mut words = line.split(' ');
+    let output = Command::new(words.next().unwrap_or_default())
+        .args(words)
+        .output()
+        .map_err(|e| TestError::new(format!("`{line}`: {e}")))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(TestError::new(format!("`{line}`: {}", stderr.trim())))
 }
 
 #[cfg(test)]

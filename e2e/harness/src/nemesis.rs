@@ -8,10 +8,8 @@ pub(crate) use disk::{LoopDisk, LoopDisks};
 pub(crate) use net::TestNetwork;
 
 use std::path::Path;
-use std::process::Command;
 
 use crate::command::is_installed;
-use crate::{TestError, TestResult};
 
 /// Returns why this host cannot inject network or disk faults, or `None` if it can.
 #[must_use]
@@ -25,18 +23,4 @@ pub fn unavailable_reason() -> Option<String> {
     let missing = ["ip", "mkfs.ext4", "mount", "umount"];
     let missing = missing.into_iter().find(|tool| !is_installed(tool));
     missing.map(|tool| format!("`{tool}` is not installed"))
-}
-
-/// Runs a system tool and returns its stdout.
-pub(crate) fn run_tool(line: &str) -> TestResult<String> {
-    let mut words = line.split(' ');
-    let output = Command::new(words.next().unwrap_or_default())
-        .args(words)
-        .output()
-        .map_err(|e| TestError::new(format!("`{line}`: {e}")))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(TestError::new(format!("`{line}`: {}", stderr.trim())))
 }

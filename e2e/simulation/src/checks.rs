@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::fields::{has_condition, text};
 use crate::host::SimulatedHost;
 use crate::scenario::{ScenarioKind, VERSION_LABEL, WORKLOAD};
 use crate::server::{SimulatedServer, StoredChange};
 use crate::transport::ApiClient;
-use crate::world::CommitChecker;
 use claims::ClaimOwnerLedger;
 use jobs::JobLedger;
 use rollout::RolloutBounds;
@@ -52,22 +52,6 @@ pub(crate) struct InvariantChecker {
     rollout: Option<RolloutBounds>,
     jobs: JobLedger,
     claims: ClaimOwnerLedger,
-}
-
-pub(crate) fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
-pub(crate) fn number(value: &Value) -> usize {
-    value.as_u64().unwrap_or(0) as usize
-}
-
-pub(crate) fn has_condition(object: &Value, type_: &str) -> bool {
-    let mut all = object["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    all.any(|condition| condition["type"] == type_ && condition["status"] == "True")
 }
 
 pub(crate) fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Result<(), String> {
@@ -192,5 +176,25 @@ impl InvariantChecker {
         ensure(running == active, || {
             format!("the processes are {running:?}, but the Pods {active:?}")
         })
+    }
+}
+
+/// Judges the state after each transaction.
+pub(crate) trait CommitChecker {
+    fn check_commit(
+        &mut self,
+        client: ApiClient,
+        changes: &[StoredChange],
+        server: &SimulatedServer,
+    ) -> Result<(), String>;
+
+    /// Judges the hosts after each step.
+    fn check_step(
+        &mut self,
+        hosts: &mut [SimulatedHost],
+        _server: &SimulatedServer,
+        _now_ms: u64,
+    ) -> Result<(), String> {
+        check_processes(hosts)
     }
 }

@@ -18,10 +18,11 @@ use stoa_manifests::bundle::Transaction;
 use self::disk::ModelledDisk;
 pub(crate) use self::inventory::{ModelledUpload, UploadRequest};
 pub(crate) use self::process::{HostEvent, ModelledProcess, qualified};
-use crate::server::{StoredObject, status_patch};
+use crate::server::status_patch;
+use crate::stored_object::StoredObject;
 use crate::transport::{
-    ApiClient, ClockOffset, NEVER_MS, SimulatedMessage, SimulatedNetwork, TransactionResponse,
-    timestamp,
+    ApiClient, ClockOffset, NEVER_MS, ProcessEvent, SimulatedMessage, SimulatedNetwork,
+    TransactionResponse, timestamp,
 };
 
 /// The label of a Pod or Task that says what its process does: `serve`, `hang` (it never becomes ready),
@@ -30,15 +31,6 @@ pub(crate) const BEHAVIOR_LABEL: &str = "behavior";
 
 /// The name of every Pod's only container.
 pub(crate) const CONTAINER: &str = "c";
-
-/// A step of the host's own, which takes time.
-#[derive(Clone, Debug)]
-pub(crate) enum ProcessEvent {
-    Checkpointed(RunId),
-    Prepared(RunId),
-    Ready(RunId, bool),
-    Exit(RunId, i32),
-}
 
 #[derive(Debug)]
 pub(crate) struct SimulatedHost {

@@ -15,7 +15,8 @@ use stoa_manifests::bundle::{Transaction, TransactionGuard};
 use stoa_manifests::wire::HeartbeatAges;
 use stoa_workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 
-use crate::server::{SimulatedServer, StoredObject};
+use crate::server::SimulatedServer;
+use crate::stored_object::StoredObject;
 use crate::transport::{
     ApiClient, ClockOffset, SimulatedNetwork, TransactionResponse, WatchId, timestamp,
 };

@@ -23,6 +23,8 @@ mod transport;
 
 mod server;
 
+mod stored_object;
+
 mod replicas;
 
 mod leader;
@@ -38,6 +40,8 @@ mod workload_campaign;
 mod scenario;
 
 mod checks;
+
+mod fields;
 
 mod outage_campaign;
 

@@ -10,11 +10,13 @@ use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::codec;
 use stoa_workloads::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
 
-use crate::checks::{has_condition, number};
+use crate::checks::CommitChecker;
+use crate::fields::{has_condition, number};
 use crate::host::CONTAINER;
-use crate::server::{SimulatedServer, StoredObject, operation};
+use crate::server::{SimulatedServer, operation};
+use crate::stored_object::StoredObject;
 use crate::transport::{ApiClient, timestamp};
-use crate::world::{CommitChecker, SimulatedWorld};
+use crate::world::SimulatedWorld;
 
 const RECONCILE_INTERVAL_MS: u64 = 300;
 

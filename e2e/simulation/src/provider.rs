@@ -8,7 +8,8 @@ use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb}
 use stoa_manifests::codec;
 use stoa_provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
 
-use crate::server::{StoredObject, operation, status_patch};
+use crate::server::{operation, status_patch};
+use crate::stored_object::StoredObject;
 use crate::transport::{ApiClient, SimulatedNetwork, TransactionResponse};
 
 /// The name of the group.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use stoa_apiserver::{MemoryApiServer, MemoryReconcilers, MemoryRestoreWrite};
 use stoa_client::{FailureStatus, ListWatchUpdate};
@@ -14,9 +13,9 @@ use stoa_manifests::bundle::{
 };
 use stoa_objects::status::StatusError;
 use stoa_objects::user::{AGENTS, MASTERS, User};
-use stoa_objects::{keys, object};
-use stoa_store::{KeyChange, KvItem};
+use stoa_store::KeyChange;
 
+use crate::stored_object::StoredObject;
 use crate::transport::{ApiClient, START_MS, SentTransaction, TransactionResponse, timestamp};
 
 pub(crate) const NAMESPACE: &str = "default";
@@ -28,16 +27,6 @@ pub(crate) const WEBHOOK: &str = "webhook";
 
 /// The call from the API server to the leader's allocator.
 pub(crate) type LaunchReviewFn<'a> = &'a mut dyn FnMut(LaunchReview) -> LaunchVerdict;
-
-/// One version of an object.
-#[derive(Debug)]
-pub(crate) struct StoredObject {
-    pub plural: String,
-    pub name: String,
-    pub json: String,
-    pub key: bytes::Bytes,
-    value: OnceLock<Value>,
-}
 
 /// A version of an object that a transaction has stored, or has removed.
 #[derive(Debug)]
@@ -62,27 +51,6 @@ pub(crate) struct SimulatedServer {
     /// The results of the applied transactions, which a repeated request gets again.
     applied: BTreeMap<(ApiClient, u64), Arc<[Value]>>,
     requests: u64,
-}
-
-impl StoredObject {
-    fn new(item: &KvItem) -> Option<Self> {
-        let key = keys::parse(&item.key)?;
-        Some(Self {
-            plural: key.plural.to_owned(),
-            name: key.name.to_owned(),
-            json: String::from_utf8(object::to_json(item).into()).ok()?,
-            key: item.key.clone(),
-            value: OnceLock::new(),
-        })
-    }
-
-    pub(crate) fn value(&self) -> &Value {
-        self.value.get_or_init(|| self.decode())
-    }
-
-    pub(crate) fn decode<'a, T: Deserialize<'a>>(&'a self) -> T {
-        serde_json::from_str(&self.json).expect("a stored object has the type of its kind")
-    }
 }
 
 /// Returns a write of an object in the namespace. The server ignores that for a cluster-scoped kind.

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::Value;
+use stoa_agent::task::RunId;
 use stoa_client::{FailureStatus, ListWatchUpdate};
 use stoa_manifests::bundle::Transaction;
 
-use crate::host::ProcessEvent;
-use crate::server::StoredObject;
+use crate::stored_object::StoredObject;
 
 /// 2030-01-01T00:00:00Z.
 pub(crate) const START_MS: u64 = 1_893_456_000_000;
@@ -286,4 +286,13 @@ impl SimulatedNetwork {
             self.schedule(after_ms, message);
         }
     }
+}
+
+/// A step of the host's own, which takes time.
+#[derive(Clone, Debug)]
+pub(crate) enum ProcessEvent {
+    Checkpointed(RunId),
+    Prepared(RunId),
+    Ready(RunId, bool),
+    Exit(RunId, i32),
 }

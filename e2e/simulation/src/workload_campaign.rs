@@ -24,11 +24,10 @@
 use serde_json::json;
 
 use crate::checks::InvariantChecker;
-use crate::host::ProcessEvent;
 use crate::replicas::{ServerFault, SimulatedReplicas};
 use crate::scenario::{AGENT_NAMES, ScenarioKind};
 use crate::server::SimulatedServer;
-use crate::transport::{ApiClient, SimulatedMessage, SimulatedNetwork};
+use crate::transport::{ApiClient, ProcessEvent, SimulatedMessage, SimulatedNetwork};
 use crate::world::{SeedSummary, SimulatedWorld};
 
 /// Short, so that a partition of half a minute makes an agent unreachable.

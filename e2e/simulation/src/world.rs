@@ -13,12 +13,13 @@ use stoa_manifests::bundle::{Transaction, TransactionOperation, TransactionVerb}
 use stoa_manifests::wire::AgentInventory;
 use stoa_store::KeyChange;
 
-use crate::checks::check_processes;
+use crate::checks::CommitChecker;
 use crate::host::SimulatedHost;
 use crate::periodic::PeriodicLoops;
 use crate::provider::{HostChange, SimulatedProvider};
 use crate::replicas::{ServerFault, SimulatedReplicas};
-use crate::server::{SimulatedServer, StoredChange, StoredObject, lease, operation, registration};
+use crate::server::{SimulatedServer, lease, operation, registration};
+use crate::stored_object::StoredObject;
 use crate::transport::{
     ApiClient, NEVER_MS, START_MS, SentTransaction, SimulatedMessage, SimulatedNetwork,
     TransactionResponse, WatchId, timestamp,
@@ -43,26 +44,6 @@ pub struct SeedSummary {
     pub trace: Vec<String>,
     /// What has occurred in a seed of the campaign of restores.
     pub situations: BTreeSet<&'static str>,
-}
-
-/// Judges the state after each transaction.
-pub(crate) trait CommitChecker {
-    fn check_commit(
-        &mut self,
-        client: ApiClient,
-        changes: &[StoredChange],
-        server: &SimulatedServer,
-    ) -> Result<(), String>;
-
-    /// Judges the hosts after each step.
-    fn check_step(
-        &mut self,
-        hosts: &mut [SimulatedHost],
-        _server: &SimulatedServer,
-        _now_ms: u64,
-    ) -> Result<(), String> {
-        check_processes(hosts)
-    }
 }
 
 #[derive(Debug)]

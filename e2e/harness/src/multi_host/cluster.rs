@@ -17,10 +17,11 @@ use kube::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::multi_host::Options;
-use crate::nemesis::{TestNetwork, run_tool};
+use crate::nemesis::TestNetwork;
 use crate::process::{self, ProcessSpec, TestProcess};
 use crate::{TestError, TestResult, command, connect, error, objects};
 
+use crate::host::run_tool;
 pub(super) use ready::ensure_created;
 pub(super) use settings::ClusterSettings;
 

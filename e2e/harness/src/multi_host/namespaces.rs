@@ -8,7 +8,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::command::is_installed;
-use crate::nemesis::run_tool;
+use crate::host::run_tool;
 use crate::{TestResult, host};
 
 /// Set in the process that runs inside the namespaces.

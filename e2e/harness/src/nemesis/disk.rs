@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
-use crate::nemesis::run_tool;
-use crate::store_cluster::StoreClusterConfig;
+use crate::host::run_tool;
+use crate::store_cluster::plan::StoreClusterConfig;
 use crate::{TestError, TestResult};
 
 /// `EXT4_IOC_SHUTDOWN` of the kernel's `fs/ext4/ext4.h`: stops all writes to the device.

@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::nemesis::run_tool;
+use crate::host::run_tool;
 use crate::{TestError, TestResult};
 
 /// Prefix of all namespaces and links, used to find leftovers.

@@ -7,7 +7,7 @@ use super::StoreCluster;
 use super::node::StoreNodeProcess;
 use super::plan::{StoreNodeLocation, free_loopback_addr};
 use crate::TestResult;
-use crate::nemesis::run_tool;
+use crate::host::run_tool;
 use crate::process::{TestProcess, tail};
 
 impl StoreCluster {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{ensure, number, text};
+use super::ensure;
+use crate::fields::{number, text};
 use crate::scenario::{CLAIM_TEMPLATE, WORKLOAD};
 use crate::server::{SimulatedServer, StoredChange};
 

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PodFacts, PodTransition, ensure, has_condition, number, text};
+use super::{PodFacts, PodTransition, ensure};
+use crate::fields::{has_condition, number, text};
 use crate::server::{SimulatedServer, StoredChange};
 
 /// The uids of the Pods that a Job may have counted.

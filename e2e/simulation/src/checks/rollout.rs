@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{PodFacts, PodTransition, ensure, number};
+use super::{PodFacts, PodTransition, ensure};
+use crate::fields::number;
 use crate::scenario::{AGENT_NAMES, ScenarioKind, VERSION_LABEL};
 use crate::transport::ApiClient;
 

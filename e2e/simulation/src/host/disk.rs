@@ -16,7 +16,8 @@ use stoa_manifests::kinds::VolumeObject;
 use stoa_manifests::restore::volume_record;
 
 use super::{HostEvent, SimulatedHost};
-use crate::server::{StoredObject, operation, status_patch};
+use crate::server::{operation, status_patch};
+use crate::stored_object::StoredObject;
 use crate::transport::{ApiClient, SimulatedNetwork, timestamp};
 
 #[derive(Debug, Default)]

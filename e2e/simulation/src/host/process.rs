@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use stoa_agent::task::RunId;
 
-use crate::checks::text;
-use crate::server::{NAMESPACE, StoredObject};
+use crate::fields::text;
+use crate::server::NAMESPACE;
+use crate::stored_object::StoredObject;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ModelledProcess {

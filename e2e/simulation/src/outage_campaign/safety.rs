@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::checks::{has_condition, number};
+use crate::checks::CommitChecker;
+use crate::fields::{has_condition, number};
 use crate::host::SimulatedHost;
 use crate::server::{SimulatedServer, StoredChange};
 use crate::transport::ApiClient;
-use crate::world::CommitChecker;
 
 /// How early a deadline may end: the skew between two leaders, and the rounding to seconds.
 const DEADLINE_MARGIN_MS: u64 = 7_000;

@@ -3,10 +3,11 @@
 use super::RestoredWorld;
 use super::data::{CLAIMS, by_uid};
 use super::user::{CRON, WEB};
-use crate::checks::{check_processes, ensure, has_condition, number, text};
+use crate::checks::{check_processes, ensure};
+use crate::fields::{has_condition, number, text};
 use crate::host::{SimulatedHost, qualified};
 use crate::scenario::VERSION_LABEL;
-use crate::server::StoredObject;
+use crate::stored_object::StoredObject;
 use crate::transport::timestamp;
 
 /// The CronJob's period and its longest run together are shorter.

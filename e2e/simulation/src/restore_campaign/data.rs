@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::checks::{ensure, number, text};
+use crate::checks::ensure;
+use crate::fields::{number, text};
 use crate::host::{SimulatedHost, qualified};
-use crate::server::{SimulatedServer, StoredObject};
+use crate::server::SimulatedServer;
+use crate::stored_object::StoredObject;
 
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 

@@ -11,12 +11,12 @@ use stoa_manifests::workload::{COMPLETION_INDEX_KEY, JOB_NAME_LABEL, JOB_UID_LAB
 use super::AGENT_TIMEOUT_MS;
 use super::data::{DataLedger, by_uid};
 use super::user::{CRON, WEB};
-use crate::checks::{check_processes, ensure, number};
+use crate::checks::{CommitChecker, check_processes, ensure};
+use crate::fields::number;
 use crate::host::{HostEvent, ModelledProcess, SimulatedHost};
 use crate::provider::GROUP;
 use crate::server::{SimulatedServer, StoredChange};
 use crate::transport::ApiClient;
-use crate::world::CommitChecker;
 
 /// The wait for an agent that is not ready in the snapshot.
 const UNKNOWN_AGENT_WAIT_MS: u64 = 8_000;

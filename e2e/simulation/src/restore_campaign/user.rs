@@ -5,7 +5,7 @@ use stoa_manifests::bundle::{TransactionOperation, TransactionVerb};
 use stoa_manifests::storage::LOCAL_CLASS;
 
 use super::RestoredWorld;
-use crate::checks::{number, text};
+use crate::fields::{number, text};
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};
 use crate::provider::{GROUP, SimulatedProvider};
 use crate::scenario::VERSION_LABEL;

@@ -7,11 +7,13 @@ use stoa_apiserver::MemoryRestoreWrite;
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::bundle::TransactionVerb;
 
-use super::{CommitChecker, SimulatedWorld};
+use super::SimulatedWorld;
+use crate::checks::CommitChecker;
 use crate::host::{ModelledUpload, UploadRequest};
 use crate::provider::GROUP;
 use crate::replicas::ServerFault;
-use crate::server::{SimulatedServer, StoredChange, StoredObject, operation, registration};
+use crate::server::{SimulatedServer, StoredChange, operation, registration};
+use crate::stored_object::StoredObject;
 use crate::transport::{ApiClient, timestamp};
 
 impl<C: CommitChecker> SimulatedWorld<C> {

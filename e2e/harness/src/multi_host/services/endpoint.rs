@@ -106,6 +106,6 @@ impl NetworkEndpoint {
     /// Runs a program in the namespace, and returns its output.
     pub(super) fn run(&self, line: &str) -> TestResult<String> {
         let namespace = self.namespace.display();
-        crate::nemesis::run_tool(&format!("nsenter --net={namespace} {line}"))
+        crate::host::run_tool(&format!("nsenter --net={namespace} {line}"))
     }
 }

@@ -21,11 +21,11 @@ use super::endpoint::{IO_TIMEOUT, NetworkEndpoint};
 use super::traffic::{self, HttpTraffic};
 use super::{INGRESS_PORT, SETTINGS, STEP_TIMEOUT, deployment, start_traffic};
 use crate::fault_test::TestReport;
+use crate::host::run_tool;
 use crate::measurement::{PerfTarget, milliseconds};
 use crate::mesos::scheduler::{TestScheduler, command_task, framework_info};
 use crate::multi_host::Options;
 use crate::multi_host::cluster::{AGENTS, ClusterSettings, MultiHostCluster};
-use crate::nemesis::run_tool;
 use crate::problems::ProblemState::{Gone, Listed};
 use crate::{Measurement, TestResult, error, wait};
 

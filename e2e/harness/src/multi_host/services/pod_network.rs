@@ -11,9 +11,9 @@ use super::deployment::{PORT, WebDeployment};
 use super::endpoint::NetworkEndpoint;
 use super::{STEP_TIMEOUT, reachability, start_cluster};
 use crate::fault_test::TestReport;
+use crate::host::run_tool;
 use crate::multi_host::Options;
 use crate::multi_host::cluster::MultiHostCluster;
-use crate::nemesis::run_tool;
 use crate::{TestResult, error, wait};
 
 /// The packets that a5 drops instead of forwarding them, and what its condition must say.
