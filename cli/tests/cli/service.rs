@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::geteuid;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 use super::{TIMEOUT, captured, piped, run, stoa};
 
@@ -83,16 +84,29 @@ struct InstalledServer {
     dir: TempDir,
     api: String,
     peer: String,
+    /// Bound and not listening. Without them, another test could get a port while the server is down.
+    _reservations: [TcpSocket; 2],
 }
 
 impl InstalledServer {
     fn new() -> Self {
-        // The ports stay reserved, or another test could get them before the server starts.
-        let [api, peer] =
-            [(); 2].map(|()| format!("127.0.0.1:{}", stoa_harness::host::free_port().unwrap()));
+        let reservations = [(); 2].map(|()| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            socket.set_reuseaddr(true).unwrap();
+            socket
+        });
+        let [api, peer] = reservations
+            .each_ref()
+            .map(|socket| socket.local_addr().unwrap().to_string());
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-        Self { dir, api, peer }
+        Self {
+            dir,
+            api,
+            peer,
+            _reservations: reservations,
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
