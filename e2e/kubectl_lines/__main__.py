@@ -22,12 +22,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from cluster import Cluster, own_server
+from cluster import Cluster
 from generator import generate
 from judge import Comparison, check_page
 from options import program, seed_range
 from runner import Result, Runner
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "trials"))
+from local_cluster import single_server
+
+# The fixture's agent sends no heartbeats, and nothing reads the server's records.
+SERVER_FLAGS = ["--agent-timeout=24h", "--audit-log-path=off", "--usage-history-bytes=0", "--snapshot-interval=0"]
 EXCERPT_CHARS = 600
 DIFF_LINES = 40
 
@@ -82,7 +87,9 @@ def run_seed(options: argparse.Namespace, runner: Runner, seed: int) -> tuple[st
 def run_job(options: argparse.Namespace, seeds: range) -> list[tuple[str, str]]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        kubeconfig = options.kubeconfig or stack.enter_context(own_server(options.stoa, directory / "server"))
+        kubeconfig = options.kubeconfig or directory / "server/kubeconfig"
+        if not options.kubeconfig:
+            stack.enter_context(single_server(options.stoa, kubeconfig.parent, *SERVER_FLAGS))
         runner = Runner(options.kubectl, Cluster(options.kubectl, kubeconfig, directory))
         return [run_seed(options, runner, seed) for seed in seeds]
 

@@ -1,4 +1,4 @@
-"""Starts a server, reads its objects once the controllers are done, and restores the fixture."""
+"""Reads a server's objects once the controllers are done, and restores the fixture."""
 import base64
 import http.client
 import json
@@ -6,8 +6,7 @@ import os
 import ssl
 import subprocess
 import time
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -37,22 +36,6 @@ def wait(what: str, condition: Callable[[], bool]) -> None:
         if time.monotonic() > deadline:
             raise TimeoutError(f"waited {TIMEOUT_S} s for {what}")
         time.sleep(0.05)
-
-
-@contextmanager
-def own_server(stoa: str, directory: Path) -> Iterator[Path]:
-    """Runs a server without agents, and yields its kubeconfig."""
-    kubeconfig = directory / "kubeconfig"
-    flags = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--agent-timeout=24h", "--log-level=error"]
-    savings = ["--audit-log-path=off", "--usage-history-bytes=0", "--snapshot-interval=0"]
-    probe = [stoa, f"--kubeconfig={kubeconfig}", "get", "serviceaccount/default"]
-    with subprocess.Popen([stoa, "server", f"--data-dir={directory}", *flags, *savings], env={}) as server:
-        try:
-            wait("the server's kubeconfig", kubeconfig.exists)
-            wait("the server", lambda: subprocess.run(probe, check=False, capture_output=True).returncode == 0)
-            yield kubeconfig
-        finally:
-            server.kill()
 
 
 def collection(kind: str, namespace: str = "") -> str:

@@ -1,4 +1,4 @@
-"""What the measurement scripts share: a cluster in a temporary directory, and its processes."""
+"""Starts the clusters of the trials and of `kubectl_lines`, and reads their processes."""
 import json
 import os
 import re
@@ -41,6 +41,20 @@ def local_cluster(stoa: str, *flags: str) -> Iterator[Cluster]:
             yield cluster
         finally:
             cluster.stoa("down")
+
+
+@contextmanager
+def single_server(stoa: str, directory: Path, *flags: str) -> Iterator[int]:
+    """Runs a server without agents, and yields its pid. Its data and its `kubeconfig` are in the directory."""
+    command = [stoa, "server", f"--data-dir={directory}", "--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--log-level=error"]
+    probe = [stoa, f"--kubeconfig={directory / 'kubeconfig'}", "get", "serviceaccount/default"]
+    with subprocess.Popen([*command, *flags], env={"PATH": os.environ["PATH"]}) as server:
+        try:
+            wait((directory / "kubeconfig").exists)
+            wait(lambda: subprocess.run(probe, check=False, capture_output=True).returncode == 0)
+            yield server.pid
+        finally:
+            server.kill()
 
 
 def wait(condition: Callable[[], object]) -> None:

@@ -28,7 +28,7 @@ from local_cluster import (
     job,
     kubeconfig_field,
     local_cluster,
-    wait,
+    single_server,
 )
 
 RUNS, CREATE_S, COMPLETIONS, PARALLELISM = 3, 5, 400, 20
@@ -75,31 +75,25 @@ class Server:
 
 
 @contextmanager
-def single_server(stoa: str) -> Iterator[Server]:
+def server_with_token(stoa: str) -> Iterator[Server]:
     with tempfile.TemporaryDirectory() as directory:
         tokens, kubeconfig, token = Path(directory, "tokens"), Path(directory, "s1/kubeconfig"), secrets.token_hex()
         tokens.write_text(f"{token},admin,admin,system:masters\n")
-        flags = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", f"--token-auth-file={tokens}", "--log-level=error"]
-        with subprocess.Popen([stoa, "server", f"--data-dir={kubeconfig.parent}", *flags]) as process:
-            try:
-                server = Server(stoa, kubeconfig, token, process.pid)
-                wait(lambda: server.stoa("get", "serviceaccount/default").returncode == 0)
-                yield server
-            finally:
-                process.kill()
+        with single_server(stoa, kubeconfig.parent, f"--token-auth-file={tokens}") as pid:
+            yield Server(stoa, kubeconfig, token, pid)
 
 
 def measure_creates(target: str) -> tuple[float, float]:
     if not os.access(target, os.X_OK):
         url, token = (kubeconfig_field(Path(target), name) for name in ("server", "token"))
         return timed(lambda: create_pods(url, token))
-    with single_server(target) as server:
+    with server_with_token(target) as server:
         return timed(lambda: create_pods(kubeconfig_field(server.kubeconfig, "server"), server.token))
 
 
 def measure_memory(stoa: str) -> tuple[float, float, float]:
     """The third result is the server's anonymous memory in MB."""
-    with single_server(stoa) as server:
+    with server_with_token(stoa) as server:
 
         def run() -> int:
             jobs = [job(f"job-{number}", "localhost/none", PENDING_PODS, PENDING_PODS) for number in range(PENDING_JOBS)]
