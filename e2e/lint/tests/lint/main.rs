@@ -7,7 +7,9 @@ mod cycles;
 mod deadlines;
 mod docs;
 mod files;
+mod imports;
 mod output;
+mod tokens;
 
 use std::fs;
 use std::path::{Path, PathBuf};
