@@ -4,7 +4,7 @@
 //! Only `edge` talks to the kernel, writes the files and runs the plugins.
 //!
 //! Each agent has its own bridge and address block (`subnet.rs`). Links and addresses are
-//! configured over netlink (`message.rs`, `link.rs`), as are the nftables tables that publish
+//! configured over netlink (`link.rs`, `route.rs`), as are the nftables tables that publish
 //! ports (`nftables.rs`), admit other agents (`peers.rs`) and enforce policies (`policy.rs`), so
 //! nothing needs to be installed on the host. `edge/reconcile.rs` restores what other programs
 //! change, and keeps the host's firewall open (`firewall.rs`). Probes measure whether packets
@@ -37,7 +37,6 @@ pub(crate) mod policy;
 
 pub mod local_endpoints;
 pub mod service_env;
-pub(crate) mod service_route;
 pub mod service_rules;
 
 pub(crate) mod cni;

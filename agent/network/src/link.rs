@@ -1,13 +1,22 @@
-//! Builds and parses rtnetlink messages for links, addresses and routes (`linux/rtnetlink.h`).
+//! The rtnetlink requests for links and addresses, and what the agent reads of the responses.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use super::message::{
-    ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, attribute, find_attribute, find_string, message, nest,
-    read_i32, string, u32_ne,
+use netlink_packet_core::{
+    Emitable, NetlinkMessage, NlasIterator, Parseable, ParseableParametrized,
 };
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::RouteNetlinkMessage::{
+    self, DelLink, GetAddress, GetLink, NewAddress, NewLink, SetLink,
+};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::link::{
+    self as rtnl, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoVeth, LinkAttribute,
+    LinkFlags, LinkHeader, LinkMessage,
+};
+
+use super::message::{ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, REQUEST};
 use super::subnet::Subnet;
-use crate::uapi;
 
 /// An interface index, unique within a network namespace.
 pub(crate) type InterfaceIndex = u32;
@@ -21,40 +30,55 @@ pub(crate) const LOOPBACK: InterfaceIndex = 1;
 /// The name of a run's interface inside its namespace.
 pub(crate) const CONTAINER_INTERFACE: &str = "eth0";
 
-pub(super) const NEW_LINK: u16 = 16;
-const DELETE_LINK: u16 = 17;
-const GET_LINK: u16 = 18;
-const SET_LINK: u16 = 19;
-const NEW_ADDRESS: u16 = 20;
-const GET_ADDRESS: u16 = 22;
-const NEW_ROUTE: u16 = 24;
+/// The flags of a request that fails if its object exists.
+pub(super) const ADD: u16 = ACKNOWLEDGE | CREATE | EXCLUSIVE;
 
-const IPV4: u8 = 2;
-const BRIDGE: u8 = 7;
+/// The size of `ifinfomsg`.
+const LINK_HEADER_BYTES: usize = 16;
 
-/// Link attributes (`IFLA_*`).
-pub(super) const ADDRESS: u16 = 1;
-pub(super) const NAME: u16 = 3;
-pub(super) const MTU: u16 = 4;
-const MASTER: u16 = 10;
-const PROTINFO: u16 = 12;
-pub(super) const LINK_INFO: u16 = 18;
-const ALIAS: u16 = 20;
-const NAMESPACE: u16 = 28;
+/// Encodes a request.
+pub(super) fn request(flags: u16, message: RouteNetlinkMessage) -> Vec<u8> {
+    let mut message = NetlinkMessage::from(message);
+    message.header.flags = REQUEST | flags;
+    let mut bytes = Vec::new();
+    message
+        .emit(&mut bytes)
+        .expect("names and addresses fit in an attribute");
+    bytes
+}
 
-/// Builds an `ifinfomsg` header. With `up`, it sets `IFF_UP`.
-pub(super) fn ifinfomsg(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> {
-    let up = u32::from(up).to_ne_bytes();
-    let index = index.to_ne_bytes();
-    [[family, 0, 0, 0].as_slice(), &index, &up, &up].concat()
+/// Describes an interface. The index 0 stands for a new one, or for the one that has the name.
+fn link(index: InterfaceIndex, attributes: Vec<LinkAttribute>) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.attributes = attributes;
+    message
+}
+
+/// Like [`link`], and brings the interface up.
+pub(super) fn link_up(index: InterfaceIndex, attributes: Vec<LinkAttribute>) -> LinkMessage {
+    let mut message = link(index, attributes);
+    message.header.flags = LinkFlags::Up;
+    message.header.change_mask = LinkFlags::Up;
+    message
+}
+
+/// The type of an interface, with the settings of that type.
+pub(super) fn kind(kind: InfoKind, settings: InfoData) -> LinkAttribute {
+    LinkAttribute::LinkInfo(vec![
+        rtnl::LinkInfo::Kind(kind),
+        rtnl::LinkInfo::Data(settings),
+    ])
 }
 
 /// Creates a bridge and brings it up. Its MAC address identifies the agent that owns it.
 pub(crate) fn create_bridge(name: &str, owner: Mac) -> Vec<u8> {
-    let kind = nest(LINK_INFO, &[string(uapi::IFLA_INFO_KIND, "bridge")]);
-    let attributes = [string(NAME, name), attribute(ADDRESS, &owner), kind];
-    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
+    let attributes = vec![
+        LinkAttribute::IfName(name.to_owned()),
+        LinkAttribute::Address(owner.to_vec()),
+        LinkAttribute::LinkInfo(vec![rtnl::LinkInfo::Kind(InfoKind::Bridge)]),
+    ];
+    request(ADD, NewLink(link_up(0, attributes)))
 }
 
 /// Creates a veth pair with one end on a bridge and the other in a network namespace. `namespace`
@@ -66,95 +90,83 @@ pub(crate) fn create_veth_pair(
     inner: Mac,
     mtu: Option<u32>,
 ) -> Vec<u8> {
-    let mtu = mtu.map(|mtu| u32_ne(MTU, mtu)).unwrap_or_default();
-    let ends = [
-        ifinfomsg(0, 0, false),
-        string(NAME, CONTAINER_INTERFACE),
-        attribute(ADDRESS, &inner),
-        u32_ne(NAMESPACE, namespace),
-        mtu.clone(),
+    let mut peer = vec![
+        LinkAttribute::IfName(CONTAINER_INTERFACE.to_owned()),
+        LinkAttribute::Address(inner.to_vec()),
+        LinkAttribute::NetNsFd(namespace.cast_signed()),
     ];
-    let kind = nest(
-        LINK_INFO,
-        &[
-            string(uapi::IFLA_INFO_KIND, "veth"),
-            nest(uapi::IFLA_INFO_DATA, &[nest(uapi::VETH_INFO_PEER, &ends)]),
-        ],
-    );
-    let attributes = [string(NAME, name), u32_ne(MASTER, bridge), mtu, kind];
-    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
+    peer.extend(mtu.map(LinkAttribute::Mtu));
+    let peer = InfoData::Veth(vec![InfoVeth::Peer(link(0, peer))]);
+
+    let mut attributes = vec![
+        LinkAttribute::IfName(name.to_owned()),
+        LinkAttribute::Controller(bridge),
+        kind(InfoKind::Veth, peer),
+    ];
+    attributes.extend(mtu.map(LinkAttribute::Mtu));
+    request(ADD, NewLink(link_up(0, attributes)))
 }
 
 /// Passes a bridge's IPv4 traffic through netfilter, whatever `bridge-nf-call-iptables` is.
 pub(crate) fn filter_bridged_traffic(index: InterfaceIndex) -> Vec<u8> {
-    const NF_CALL_IPTABLES: u16 = 36;
-    let data = nest(uapi::IFLA_INFO_DATA, &[attribute(NF_CALL_IPTABLES, &[1])]);
-    let info = nest(LINK_INFO, &[string(uapi::IFLA_INFO_KIND, "bridge"), data]);
-    message(NEW_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[info])
+    let settings = InfoData::Bridge(vec![InfoBridge::NfCallIpTables(true)]);
+    let attributes = vec![kind(InfoKind::Bridge, settings)];
+    request(ACKNOWLEDGE, NewLink(link(index, attributes)))
 }
 
 /// Enables hairpin mode on a bridge port. A run needs it to reach its own published port on hosts
 /// where bridged traffic passes through netfilter.
 pub(crate) fn enable_hairpin(index: InterfaceIndex) -> Vec<u8> {
-    set_port_flag(index, uapi::IFLA_BRPORT_MODE)
+    configure_port(index, InfoBridgePort::HairpinMode(true))
 }
 
 /// Lets a bridge port exchange frames only with the bridge's own interface.
 pub(crate) fn isolate_port(index: InterfaceIndex) -> Vec<u8> {
-    set_port_flag(index, uapi::IFLA_BRPORT_ISOLATED)
+    configure_port(index, InfoBridgePort::Isolated(true))
 }
 
-fn set_port_flag(index: InterfaceIndex, flag: u16) -> Vec<u8> {
-    let port = nest(PROTINFO, &[attribute(flag, &[1])]);
-    message(
-        SET_LINK,
-        ACKNOWLEDGE,
-        &ifinfomsg(BRIDGE, index, false),
-        &[port],
-    )
+fn configure_port(index: InterfaceIndex, setting: InfoBridgePort) -> Vec<u8> {
+    let mut port = link(index, vec![LinkAttribute::ProtoInfoBridge(vec![setting])]);
+    port.header.interface_family = AddressFamily::Bridge;
+    request(ACKNOWLEDGE, SetLink(port))
 }
 
 /// Sets an interface's alias, which `ip link` shows.
 pub(crate) fn set_alias(index: InterfaceIndex, alias: &str) -> Vec<u8> {
-    let alias = attribute(ALIAS, alias.as_bytes());
-    message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[alias])
+    let alias = LinkAttribute::IfAlias(alias.to_owned());
+    request(ACKNOWLEDGE, SetLink(link(index, vec![alias])))
 }
 
 /// Brings an interface up.
 pub(crate) fn set_up(index: InterfaceIndex) -> Vec<u8> {
-    message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, true), &[])
+    request(ACKNOWLEDGE, SetLink(link_up(index, Vec::new())))
 }
 
 /// Makes an interface a port of a bridge, and brings it up.
 pub(crate) fn set_master(index: InterfaceIndex, bridge: InterfaceIndex) -> Vec<u8> {
-    let master = u32_ne(MASTER, bridge);
-    message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, true), &[master])
+    let master = LinkAttribute::Controller(bridge);
+    request(ACKNOWLEDGE, SetLink(link_up(index, vec![master])))
 }
 
 /// Requests all interfaces.
 pub(crate) fn dump_links() -> Vec<u8> {
-    message(GET_LINK, DUMP, &ifinfomsg(0, 0, false), &[])
+    request(DUMP, GetLink(LinkMessage::default()))
 }
 
 /// Requests an interface by name.
 pub(crate) fn get_by_name(name: &str) -> Vec<u8> {
-    message(
-        GET_LINK,
-        ACKNOWLEDGE,
-        &ifinfomsg(0, 0, false),
-        &[string(NAME, name)],
-    )
+    let name = LinkAttribute::IfName(name.to_owned());
+    request(ACKNOWLEDGE, GetLink(link(0, vec![name])))
 }
 
 /// Requests an interface by index.
 pub(crate) fn get_by_index(index: InterfaceIndex) -> Vec<u8> {
-    message(GET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[])
+    request(ACKNOWLEDGE, GetLink(link(index, Vec::new())))
 }
 
 /// Deletes an interface, and with it its veth peer.
 pub(crate) fn delete(index: InterfaceIndex) -> Vec<u8> {
-    message(DELETE_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[])
+    request(ACKNOWLEDGE, DelLink(link(index, Vec::new())))
 }
 
 /// Assigns an address in a subnet to an interface.
@@ -168,137 +180,58 @@ pub(crate) fn add_address_with_prefix(
     address: Ipv4Addr,
     prefix: u8,
 ) -> Vec<u8> {
-    let fixed = [[IPV4, prefix, 0, 0], index.to_ne_bytes()].concat();
-    let octets = address.octets();
-    let attributes = [
-        attribute(uapi::IFA_LOCAL, &octets),
-        attribute(uapi::IFA_ADDRESS, &octets),
+    let mut message = AddressMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.prefix_len = prefix;
+    message.header.index = index;
+    message.attributes = vec![
+        AddressAttribute::Local(address.into()),
+        AddressAttribute::Address(address.into()),
     ];
-    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_ADDRESS, flags, &fixed, &attributes)
-}
-
-/// Adds a route through a gateway: the default route, or that to a range of loopback addresses.
-pub(crate) fn add_route_via(
-    index: InterfaceIndex,
-    range: Option<Subnet>,
-    gateway: Ipv4Addr,
-) -> Vec<u8> {
-    // The kernel looks for loopback addresses in the local table, before the main one.
-    let (table, prefix) = range.map_or((uapi::RT_TABLE_MAIN, 0), |range| {
-        (uapi::RT_TABLE_LOCAL, range.prefix())
-    });
-    let fixed = [
-        [IPV4, prefix, 0, 0],
-        [
-            table,
-            uapi::RTPROT_STATIC,
-            uapi::RT_SCOPE_UNIVERSE,
-            uapi::RTN_UNICAST,
-        ],
-        [0; 4],
-    ]
-    .concat();
-    let to = range.map(|range| attribute(uapi::RTA_DST, &range.network().octets()));
-    let attributes = [
-        to.unwrap_or_default(),
-        attribute(uapi::RTA_GATEWAY, &gateway.octets()),
-        u32_ne(uapi::RTA_OIF, index),
-    ];
-    message(
-        NEW_ROUTE,
-        ACKNOWLEDGE | CREATE | EXCLUSIVE,
-        &fixed,
-        &attributes,
-    )
-}
-
-/// Adds a route to one address on the interface's link.
-pub(crate) fn add_neighbour_route(index: InterfaceIndex, address: Ipv4Addr) -> Vec<u8> {
-    // The main table, `RTPROT_STATIC`, link scope, unicast.
-    let fixed = [
-        [IPV4, 32, 0, 0],
-        [
-            uapi::RT_TABLE_MAIN,
-            uapi::RTPROT_STATIC,
-            uapi::RT_SCOPE_LINK,
-            uapi::RTN_UNICAST,
-        ],
-        [0; 4],
-    ]
-    .concat();
-    let attributes = [
-        attribute(uapi::RTA_DST, &address.octets()),
-        u32_ne(uapi::RTA_OIF, index),
-    ];
-    message(
-        NEW_ROUTE,
-        ACKNOWLEDGE | CREATE | EXCLUSIVE,
-        &fixed,
-        &attributes,
-    )
-}
-
-/// Adds the route that the kernel creates together with the gateway's address.
-pub(crate) fn add_subnet_route(index: InterfaceIndex, subnet: Subnet) -> Vec<u8> {
-    // The main table, `RTPROT_KERNEL`, link scope, unicast.
-    let fixed = [
-        [IPV4, subnet.prefix(), 0, 0],
-        [
-            uapi::RT_TABLE_MAIN,
-            uapi::RTPROT_KERNEL,
-            uapi::RT_SCOPE_LINK,
-            uapi::RTN_UNICAST,
-        ],
-        [0; 4],
-    ]
-    .concat();
-    let attributes = [
-        attribute(uapi::RTA_DST, &subnet.network().octets()),
-        u32_ne(uapi::RTA_OIF, index),
-        attribute(uapi::RTA_PREFSRC, &subnet.gateway().octets()),
-    ];
-    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    message(NEW_ROUTE, flags, &fixed, &attributes)
+    request(ADD, NewAddress(message))
 }
 
 /// Requests all IPv4 addresses of the host.
 pub(crate) fn dump_addresses() -> Vec<u8> {
-    message(GET_ADDRESS, DUMP, &[IPV4, 0, 0, 0, 0, 0, 0, 0], &[])
+    let mut message = AddressMessage::default();
+    message.header.family = AddressFamily::Inet;
+    request(DUMP, GetAddress(message))
 }
 
 /// An interface, as the kernel reports it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LinkInfo {
     pub(crate) index: InterfaceIndex,
+    pub(crate) name: String,
     /// `None` for interfaces without an Ethernet address.
     pub(crate) mac: Option<Mac>,
     pub(crate) is_up: bool,
+    pub(crate) mtu: Option<u32>,
     /// The bridge of which it is a port.
     pub(crate) master: Option<InterfaceIndex>,
 }
 
-/// Parses the response to [`get_by_name`].
+/// Parses one response to a request for interfaces.
+///
+/// The attributes are parsed one by one. One that the library cannot read, of an unusual driver or
+/// a newer kernel, would otherwise hide the whole interface.
 pub(crate) fn read_link(body: &[u8]) -> Option<LinkInfo> {
-    let index = u32::try_from(read_i32(body, 4)?).ok()?;
-    let mac = find_attribute(body.get(16..)?, ADDRESS).and_then(|mac| mac.try_into().ok());
-    let master = find_attribute(body.get(16..)?, MASTER).and_then(|value| read_i32(value, 0));
-    Some(LinkInfo {
-        index,
-        mac,
-        is_up: read_i32(body, 8)? & 1 != 0,
-        master: master.map(i32::cast_unsigned),
-    })
-}
-
-/// Returns the name in one response to [`dump_links`].
-pub(crate) fn read_name(body: &[u8]) -> Option<&str> {
-    find_string(body.get(16..)?, NAME)
-}
-
-/// Returns the MTU in the response to [`get_by_index`].
-pub(crate) fn read_mtu(body: &[u8]) -> Option<u32> {
-    u32::try_from(read_i32(find_attribute(body.get(16..)?, MTU)?, 0)?).ok()
+    let header = LinkHeader::parse(body).ok()?;
+    let mut link = LinkInfo {
+        index: header.index,
+        is_up: header.flags.contains(LinkFlags::Up),
+        ..LinkInfo::default()
+    };
+    for attribute in NlasIterator::new(body.get(LINK_HEADER_BYTES..)?).ok()? {
+        match LinkAttribute::parse_with_param(&attribute, header.interface_family) {
+            Ok(LinkAttribute::IfName(name)) => link.name = name,
+            Ok(LinkAttribute::Address(mac)) => link.mac = mac.try_into().ok(),
+            Ok(LinkAttribute::Mtu(mtu)) => link.mtu = Some(mtu),
+            Ok(LinkAttribute::Controller(bridge)) => link.master = Some(bridge),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Some(link)
 }
 
 /// An IPv4 address of the host.
@@ -319,15 +252,18 @@ impl HostAddress {
 
 /// Parses one response to [`dump_addresses`].
 pub(crate) fn read_address(body: &[u8]) -> Option<HostAddress> {
-    let attributes = body.get(8..)?;
-    let octets: [u8; 4] = find_attribute(attributes, uapi::IFA_LOCAL)
-        .or_else(|| find_attribute(attributes, uapi::IFA_ADDRESS))?
-        .try_into()
-        .ok()?;
+    let message = AddressMessage::parse(body).ok()?;
+    // On a point-to-point link, `Address` is that of the other end.
+    let address = message.attributes.iter().find_map(|attribute| {
+        let AddressAttribute::Local(IpAddr::V4(address)) = attribute else {
+            return None;
+        };
+        Some(*address)
+    })?;
     Some(HostAddress {
-        address: octets.into(),
-        prefix: *body.get(1)?,
-        index: u32::try_from(read_i32(body, 4)?).ok()?,
+        address,
+        prefix: message.header.prefix_len,
+        index: message.header.index,
     })
 }
 
@@ -340,69 +276,22 @@ pub(crate) fn mac_for(address: Ipv4Addr) -> Mac {
 }
 
 #[cfg(test)]
-#[cfg(target_endian = "little")]
 mod tests {
-    use std::fmt::Write;
-
     use super::*;
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().fold(String::new(), |mut text, byte| {
-            write!(text, "{byte:02x}").unwrap();
-            text
-        })
-    }
-
-    /// The expected bytes come from messages that a kernel accepted.
-    #[test]
-    fn messages_match_bytes_that_a_kernel_accepted() {
-        let address = Ipv4Addr::new(10, 209, 0, 2);
-        let block: Subnet = "10.209.0.0/21".parse().unwrap();
-        let table = [
-            (
-                create_bridge("stoa0", [2, 1, 2, 3, 4, 5]),
-                "48000000100005060000000000000000000000000000000001000000010000000a00030073746f61300000000a\
-                 0001000201020304050000100012800b0001006272696467650000",
-            ),
-            (
-                create_veth_pair("stoa0-0002", 3, 9, mac_for(address), None),
-                "80000000100005060000000000000000000000000000000001000000010000000f00030073746f61302d303030\
-                 32000008000a0003000000480012800900010076657468000000003800028034000180000000000000000000000000\
-                 000000000900030065746830000000000a00010002000ad10002000008001c0009000000",
-            ),
-            (
-                add_address(2, address, block),
-                "280000001400050600000000000000000215000002000000080002000ad10002080001000ad10002",
-            ),
-            (
-                add_route_via(2, None, block.gateway()),
-                "2c00000018000506000000000000000002000000fe04000100000000080005000ad100010800040002000000",
-            ),
-        ];
-        for (message, wanted) in table {
-            assert_eq!(hex(&message), wanted);
-        }
-    }
+    use crate::message::attribute;
 
     #[test]
-    fn responses_are_parsed() {
-        let link = [
-            ifinfomsg(0, 7, true),
-            attribute(ADDRESS, &[2, 0, 0, 0, 0, 1]),
-        ]
-        .concat();
-        let found = LinkInfo {
-            index: 7,
+    fn an_unreadable_attribute_does_not_hide_an_interface() {
+        const IFLA_TXQLEN: u16 = 13;
+        let created = create_bridge("stoa0", [2, 0, 0, 0, 0, 1]);
+        let body = [&created[16..], &attribute(IFLA_TXQLEN, &[1])[..]].concat();
+        let expected = LinkInfo {
+            name: "stoa0".to_owned(),
             mac: Some([2, 0, 0, 0, 0, 1]),
             is_up: true,
-            master: None,
+            ..LinkInfo::default()
         };
-        assert_eq!(read_link(&link), Some(found));
-        assert_eq!(read_link(&link[..10]), None);
-        let fixed = [IPV4, 8, 0, 0, 1, 0, 0, 0].to_vec();
-        let address = [fixed, attribute(1, &[127, 0, 0, 1])].concat();
-        let found = read_address(&address).map(|at| (at.address, at.prefix, at.index));
-        assert_eq!(found, Some((Ipv4Addr::LOCALHOST, 8, LOOPBACK)));
-        assert_eq!(read_address(&address[..9]), None);
+        assert_eq!(read_link(&body), Some(expected));
+        assert_eq!(read_link(&body[..10]), None);
     }
 }

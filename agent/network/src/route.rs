@@ -1,15 +1,27 @@
-//! Builds and parses rtnetlink messages for the routes to other agents' blocks, and for the VXLAN
-//! device that carries some of them (`linux/rtnetlink.h`, `linux/neighbour.h`).
+//! The rtnetlink requests for routes, and for the VXLAN device that carries some of those to other
+//! agents' blocks.
 
 use std::net::Ipv4Addr;
 
-use super::link::{self, InterfaceIndex, Mac};
-use super::message::{
-    ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, attribute, find_attribute, message, nest, read_i32,
-    string, u32_ne,
+use netlink_packet_core::{NLM_F_REPLACE, Parseable};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::RouteNetlinkMessage::{
+    DelNeighbour, DelRoute, GetRoute, NewLink, NewNeighbour, NewRoute,
 };
+use netlink_packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute};
+use netlink_packet_route::neighbour::{
+    NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
+use netlink_packet_route::route::RouteAttribute::{
+    Destination, Gateway, Oif, PrefSource, Priority,
+};
+use netlink_packet_route::route::{
+    RouteAddress, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+
+use super::link::{self, ADD, InterfaceIndex, Mac, request};
+use super::message::{ACKNOWLEDGE, CREATE, DUMP};
 use super::subnet::{Subnet, block_id, subnet_at};
-use crate::uapi;
 
 /// The UDP port of VXLAN. Flannel uses 8472, and Calico and Docker use 4789.
 pub const VXLAN_PORT: u16 = 8473;
@@ -20,30 +32,88 @@ pub(crate) const VXLAN_OVERHEAD_BYTES: u32 = 50;
 /// The type of service of the probes that try VXLAN beside a direct route.
 pub(crate) const VXLAN_PROBE_TOS: u8 = 0x08;
 
-const NEW_ROUTE: u16 = 24;
-const DELETE_ROUTE: u16 = 25;
-const GET_ROUTE: u16 = 26;
-const NEW_NEIGHBOUR: u16 = 28;
-const DELETE_NEIGHBOUR: u16 = 29;
+const UPSERT: u16 = ACKNOWLEDGE | CREATE | NLM_F_REPLACE;
 
-/// `NLM_F_CREATE | NLM_F_REPLACE`, acknowledged.
-const UPSERT: u16 = ACKNOWLEDGE | CREATE | 0x100;
+/// Marks the routes to other agents: `ip route show proto 83`.
+const PROTOCOL: RouteProtocol = RouteProtocol::Other(83);
 
-/// Marks Stoa's routes: `ip route show proto 83`.
-const PROTOCOL: u8 = 83;
+const RT_TABLE_LOCAL: u8 = 255;
 
-const IPV4: u8 = 2;
-const BRIDGE: u8 = 7;
-const MAIN_TABLE: u8 = 254;
-const ANY_SCOPE: u8 = 255;
-const ON_LINK: u32 = 4;
+/// Describes a unicast route in the main table.
+fn route(protocol: RouteProtocol, network: Ipv4Addr, prefix: u8) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    route.header.address_family = AddressFamily::Inet;
+    route.header.destination_prefix_length = prefix;
+    route.header.table = RouteHeader::RT_TABLE_MAIN;
+    route.header.protocol = protocol;
+    route.header.kind = RouteType::Unicast;
+    route.attributes.push(Destination(network.into()));
+    route
+}
 
-/// Route attributes (`RTA_*`).
-const DESTINATION: u16 = 1;
-const INTERFACE: u16 = 4;
-const GATEWAY: u16 = 5;
-const METRIC: u16 = 6;
-const SOURCE: u16 = 7;
+/// Adds a route through a gateway: the default route, or that to a range of loopback addresses.
+pub(crate) fn add_route_via(
+    index: InterfaceIndex,
+    range: Option<Subnet>,
+    gateway: Ipv4Addr,
+) -> Vec<u8> {
+    let mut via = route(RouteProtocol::Static, Ipv4Addr::UNSPECIFIED, 0);
+    if let Some(range) = range {
+        via = route(RouteProtocol::Static, range.network(), range.prefix());
+        // The kernel looks for loopback addresses in the local table, before the main one.
+        via.header.table = RT_TABLE_LOCAL;
+    }
+    via.attributes.extend([Gateway(gateway.into()), Oif(index)]);
+    request(ADD, NewRoute(via))
+}
+
+/// Adds a route to one address on the interface's link.
+pub(crate) fn add_neighbour_route(index: InterfaceIndex, address: Ipv4Addr) -> Vec<u8> {
+    let mut route = route(RouteProtocol::Static, address, 32);
+    route.header.scope = RouteScope::Link;
+    route.attributes.push(Oif(index));
+    request(ADD, NewRoute(route))
+}
+
+/// Adds the route that the kernel creates together with the gateway's address.
+pub(crate) fn add_subnet_route(index: InterfaceIndex, subnet: Subnet) -> Vec<u8> {
+    let mut route = route(RouteProtocol::Kernel, subnet.network(), subnet.prefix());
+    route.header.scope = RouteScope::Link;
+    let source = PrefSource(subnet.gateway().into());
+    route.attributes.extend([Oif(index), source]);
+    request(ADD, NewRoute(route))
+}
+
+/// Builds the request for `ip route add RANGE dev lo src SOURCE`, for the cluster IPs on a host
+/// without a default route. The kernel needs some route before it shows a packet to nftables.
+pub(crate) fn add_service_route(range: Subnet, source: Ipv4Addr) -> Vec<u8> {
+    let mut route = service_route(range);
+    route.attributes.push(PrefSource(source.into()));
+    request(ACKNOWLEDGE | CREATE, NewRoute(route))
+}
+
+/// Deletes the route that [`add_service_route`] added.
+pub(crate) fn delete_service_route(range: Subnet) -> Vec<u8> {
+    request(ACKNOWLEDGE, DelRoute(service_route(range)))
+}
+
+fn service_route(range: Subnet) -> RouteMessage {
+    let mut route = route(RouteProtocol::Static, range.network(), range.prefix());
+    route.header.scope = RouteScope::Link;
+    route.attributes.push(Oif(link::LOOPBACK));
+    route
+}
+
+/// Builds the request for `ip route replace prohibit RANGE`.
+pub(crate) fn prohibit(range: Subnet) -> Vec<u8> {
+    let mut route = route(PROTOCOL, range.network(), range.prefix());
+    route.header.kind = RouteType::Prohibit;
+    // The cluster IPs of a rootless agent have a route there, which this replaces.
+    if range.network().is_loopback() {
+        route.header.table = RT_TABLE_LOCAL;
+    }
+    request(UPSERT, NewRoute(route))
+}
 
 /// Agents of one host each have their own route to a block, and the metric distinguishes them. It
 /// is above 0, so the route of a local bridge always wins.
@@ -51,15 +121,40 @@ fn metric(own: Subnet) -> u32 {
     block_id(own) + 1
 }
 
-fn rtmsg(prefix: u8, tos: u8, scope: u8, flags: u32) -> Vec<u8> {
-    const UNICAST: u8 = 1;
-    let fixed = [IPV4, prefix, 0, tos, MAIN_TABLE, PROTOCOL, scope, UNICAST];
-    [fixed.as_slice(), &flags.to_ne_bytes()].concat()
+/// Identifies this agent's route to another block.
+fn block_route(own: Subnet, block: Subnet) -> RouteMessage {
+    let mut route = route(PROTOCOL, block.network(), block.prefix());
+    route.attributes.push(Priority(metric(own)));
+    route
 }
 
-fn route_key(own: Subnet, block: Subnet) -> Vec<u8> {
-    let destination = attribute(DESTINATION, &block.network().octets());
-    [destination, u32_ne(METRIC, metric(own))].concat()
+/// Identifies this agent's route for the probes of another block.
+fn probe_route(own: Subnet, block: Subnet) -> RouteMessage {
+    let mut route = block_route(own, block);
+    route.header.destination_prefix_length = 32;
+    route.header.tos = VXLAN_PROBE_TOS;
+    route
+}
+
+fn upsert_via(
+    mut route: RouteMessage,
+    own: Subnet,
+    gateway: Ipv4Addr,
+    vxlan: Option<InterfaceIndex>,
+) -> Vec<u8> {
+    let source = PrefSource(own.gateway().into());
+    route.attributes.extend([Gateway(gateway.into()), source]);
+    if let Some(index) = vxlan {
+        route.header.flags = RouteFlags::OnLink;
+        route.attributes.push(Oif(index));
+    }
+    request(UPSERT, NewRoute(route))
+}
+
+fn delete(mut route: RouteMessage) -> Vec<u8> {
+    // In a deletion, this matches every scope.
+    route.header.scope = RouteScope::Nowhere;
+    request(ACKNOWLEDGE, DelRoute(route))
 }
 
 /// Routes a block through a host on the same link, or through a neighbour on a VXLAN device.
@@ -72,87 +167,45 @@ pub(crate) fn set_route(
     gateway: Ipv4Addr,
     vxlan: Option<InterfaceIndex>,
 ) -> Vec<u8> {
-    let flags = vxlan.map_or(0, |_index| ON_LINK);
-    let fixed = rtmsg(block.prefix(), 0, 0, flags);
-    message(
-        NEW_ROUTE,
-        UPSERT,
-        &fixed,
-        &route_via(own, block, gateway, vxlan),
-    )
+    upsert_via(block_route(own, block), own, gateway, vxlan)
+}
+
+/// Deletes a route that [`set_route`] added.
+pub(crate) fn delete_route(own: Subnet, block: Subnet) -> Vec<u8> {
+    delete(block_route(own, block))
 }
 
 /// Routes only the packets with [`VXLAN_PROBE_TOS`] for a block's network address through VXLAN. A
 /// probe can then try that path without moving the traffic of any Pod.
 pub(crate) fn set_probe_route(own: Subnet, block: Subnet, vxlan: InterfaceIndex) -> Vec<u8> {
-    let fixed = rtmsg(32, VXLAN_PROBE_TOS, 0, ON_LINK);
-    let attributes = route_via(own, block, block.gateway(), Some(vxlan));
-    message(NEW_ROUTE, UPSERT, &fixed, &attributes)
+    upsert_via(probe_route(own, block), own, block.gateway(), Some(vxlan))
 }
 
 /// Deletes a route that [`set_probe_route`] added.
 pub(crate) fn delete_probe_route(own: Subnet, block: Subnet) -> Vec<u8> {
-    let fixed = rtmsg(32, VXLAN_PROBE_TOS, ANY_SCOPE, 0);
-    message(DELETE_ROUTE, ACKNOWLEDGE, &fixed, &[route_key(own, block)])
-}
-
-fn route_via(
-    own: Subnet,
-    block: Subnet,
-    gateway: Ipv4Addr,
-    vxlan: Option<InterfaceIndex>,
-) -> Vec<Vec<u8>> {
-    let mut attributes = vec![
-        route_key(own, block),
-        attribute(GATEWAY, &gateway.octets()),
-        attribute(SOURCE, &own.gateway().octets()),
-    ];
-    attributes.extend(vxlan.map(|index| u32_ne(INTERFACE, index)));
-    attributes
-}
-
-/// Builds the request for `ip route replace prohibit RANGE`.
-pub(crate) fn prohibit(range: Subnet) -> Vec<u8> {
-    const PROHIBIT: u8 = 8;
-    const LOCAL_TABLE: u8 = 255;
-    // The cluster IPs of a rootless agent have a route there, which this replaces.
-    let table = if range.network().is_loopback() {
-        LOCAL_TABLE
-    } else {
-        MAIN_TABLE
-    };
-    let fixed = [
-        [IPV4, range.prefix(), 0, 0],
-        [table, PROTOCOL, 0, PROHIBIT],
-        [0; 4],
-    ];
-    let destination = attribute(DESTINATION, &range.network().octets());
-    message(NEW_ROUTE, UPSERT, &fixed.concat(), &[destination])
-}
-
-/// Deletes a route that [`set_route`] added.
-pub(crate) fn delete_route(own: Subnet, block: Subnet) -> Vec<u8> {
-    let fixed = rtmsg(block.prefix(), 0, ANY_SCOPE, 0);
-    message(DELETE_ROUTE, ACKNOWLEDGE, &fixed, &[route_key(own, block)])
+    delete(probe_route(own, block))
 }
 
 /// Requests all IPv4 routes of the host.
 pub(crate) fn dump_routes() -> Vec<u8> {
-    let mut fixed = [0; 12];
-    fixed[0] = IPV4;
-    message(GET_ROUTE, DUMP, &fixed, &[])
+    let mut all = RouteMessage::default();
+    all.header.address_family = AddressFamily::Inet;
+    request(DUMP, GetRoute(all))
 }
 
 /// Parses one response to [`dump_routes`]. Returns the destination if [`set_route`] added the route
 /// for this block.
 pub(crate) fn read_own_route(own: Subnet, body: &[u8]) -> Option<Subnet> {
-    let attributes = body.get(12..)?;
-    let found = read_i32(find_attribute(attributes, METRIC)?, 0)?;
-    if *body.get(5)? != PROTOCOL || found.cast_unsigned() != metric(own) {
+    let route = RouteMessage::parse(body).ok()?;
+    if route.header.protocol != PROTOCOL || !route.attributes.contains(&Priority(metric(own))) {
         return None;
     }
-    let network: [u8; 4] = find_attribute(attributes, DESTINATION)?.try_into().ok()?;
-    subnet_at(network.into(), *body.get(1)?)
+    route.attributes.iter().find_map(|attribute| {
+        let Destination(RouteAddress::Inet(network)) = attribute else {
+            return None;
+        };
+        subnet_at(*network, route.header.destination_prefix_length)
+    })
 }
 
 /// Returns the name of a block's VXLAN device.
@@ -166,44 +219,28 @@ fn vxlan_mac(block: Subnet) -> Mac {
     [0x02, 0x56, a, b, c, d]
 }
 
-fn vxlan_info(local: Ipv4Addr, more: &[Vec<u8>]) -> Vec<u8> {
-    const LOCAL: u16 = 4;
-    let data = [attribute(LOCAL, &local.octets()), more.concat()];
-    nest(
-        link::LINK_INFO,
-        &[
-            string(uapi::IFLA_INFO_KIND, "vxlan"),
-            nest(uapi::IFLA_INFO_DATA, &data),
-        ],
-    )
-}
-
 /// Creates a block's VXLAN device. Its VNI is the block's id, so agents of one host share the port.
 pub(crate) fn create_vxlan(own: Subnet, local: Ipv4Addr, mtu: u32) -> Vec<u8> {
-    const VNI: u16 = 1;
-    const LEARNING: u16 = 7;
-    const PORT: u16 = 15;
-    let settings = [
-        u32_ne(VNI, block_id(own)),
-        attribute(LEARNING, &[0]),
-        attribute(PORT, &VXLAN_PORT.to_be_bytes()),
+    let settings = vec![
+        InfoVxlan::Local(local),
+        InfoVxlan::Id(block_id(own)),
+        InfoVxlan::Learning(false),
+        InfoVxlan::Port(VXLAN_PORT),
     ];
-    let attributes = [
-        string(link::NAME, &vxlan_name(own)),
-        attribute(link::ADDRESS, &vxlan_mac(own)),
-        u32_ne(link::MTU, mtu),
-        vxlan_info(local, &settings),
+    let attributes = vec![
+        LinkAttribute::IfName(vxlan_name(own)),
+        LinkAttribute::Address(vxlan_mac(own).to_vec()),
+        LinkAttribute::Mtu(mtu),
+        link::kind(InfoKind::Vxlan, InfoData::Vxlan(settings)),
     ];
-    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
-    let fixed = link::ifinfomsg(0, 0, true);
-    message(link::NEW_LINK, flags, &fixed, &attributes)
+    request(ADD, NewLink(link::link_up(0, attributes)))
 }
 
 /// Sets the source address of a VXLAN device's packets, and brings the device up.
 pub(crate) fn set_vxlan_source(index: InterfaceIndex, local: Ipv4Addr) -> Vec<u8> {
-    let fixed = link::ifinfomsg(0, index, true);
-    let info = vxlan_info(local, &[]);
-    message(link::NEW_LINK, ACKNOWLEDGE, &fixed, &[info])
+    let settings = InfoData::Vxlan(vec![InfoVxlan::Local(local)]);
+    let attributes = vec![link::kind(InfoKind::Vxlan, settings)];
+    request(ACKNOWLEDGE, NewLink(link::link_up(index, attributes)))
 }
 
 /// Builds the two entries by which a VXLAN device reaches a block: the MAC address of the block's
@@ -213,27 +250,27 @@ pub(crate) fn vxlan_neighbours(
     block: Subnet,
     host: Option<Ipv4Addr>,
 ) -> [Vec<u8>; 2] {
-    const PERMANENT: u16 = 0x80;
-    const OF_DEVICE: u8 = 2;
-    const IP: u16 = 1;
-    const MAC: u16 = 2;
-    const VNI: u16 = 7;
-    let (kind, flags) = host.map_or((DELETE_NEIGHBOUR, ACKNOWLEDGE), |_| (NEW_NEIGHBOUR, UPSERT));
-    let entry = |family: u8, ndm_flags: u8, more: Vec<u8>| {
-        let [low, high] = PERMANENT.to_ne_bytes();
-        let fixed = [
-            [family, 0, 0, 0],
-            index.to_ne_bytes(),
-            [low, high, ndm_flags, 0],
-        ];
-        let attributes = [attribute(MAC, &vxlan_mac(block)), more];
-        message(kind, flags, &fixed.concat(), &attributes)
+    let mut arp = NeighbourMessage::default();
+    arp.header.ifindex = index;
+    arp.header.state = NeighbourState::Permanent;
+    let mac = vxlan_mac(block).to_vec();
+    arp.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac)];
+    let mut forwarding = arp.clone();
+
+    arp.header.family = AddressFamily::Inet;
+    let gateway = NeighbourAttribute::Destination(block.gateway().into());
+    arp.attributes.push(gateway);
+    forwarding.header.family = AddressFamily::Bridge;
+    forwarding.header.flags = NeighbourFlags::Own;
+
+    let Some(host) = host else {
+        return [arp, forwarding].map(|entry| request(ACKNOWLEDGE, DelNeighbour(entry)));
     };
-    let remote = host.map(|host| [attribute(IP, &host.octets()), u32_ne(VNI, block_id(block))]);
-    [
-        entry(IPV4, 0, attribute(IP, &block.gateway().octets())),
-        entry(BRIDGE, OF_DEVICE, remote.unwrap_or_default().concat()),
-    ]
+    forwarding.attributes.extend([
+        NeighbourAttribute::Destination(host.into()),
+        NeighbourAttribute::Vni(block_id(block)),
+    ]);
+    [arp, forwarding].map(|entry| request(UPSERT, NewNeighbour(entry)))
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Netlink attributes and their values, named as in the kernel's `include/uapi/linux` headers.
 
-pub(crate) const AF_INET: u8 = 2;
-
 pub(crate) const CTA_FILTER: u16 = 25;
 
 pub(crate) const CTA_FILTER_ORIG_FLAGS: u16 = 1;
@@ -16,15 +14,6 @@ pub(crate) const CTA_PROTO_DST_PORT: u16 = 3;
 
 pub(crate) const CTA_TUPLE_IP: u16 = 1;
 pub(crate) const CTA_TUPLE_PROTO: u16 = 2;
-
-pub(crate) const IFA_ADDRESS: u16 = 1;
-pub(crate) const IFA_LOCAL: u16 = 2;
-
-pub(crate) const IFLA_BRPORT_MODE: u16 = 4;
-pub(crate) const IFLA_BRPORT_ISOLATED: u16 = 33;
-
-pub(crate) const IFLA_INFO_KIND: u16 = 1;
-pub(crate) const IFLA_INFO_DATA: u16 = 2;
 
 pub(crate) const NF_DROP: i32 = 0;
 pub(crate) const NF_ACCEPT: i32 = 1;
@@ -160,27 +149,9 @@ pub(crate) const NFTA_TABLE_FLAGS: u16 = 2;
 pub(crate) const NFTA_VERDICT_CODE: u16 = 1;
 pub(crate) const NFTA_VERDICT_CHAIN: u16 = 2;
 
-pub(crate) const RT_SCOPE_UNIVERSE: u8 = 0;
-pub(crate) const RT_SCOPE_LINK: u8 = 253;
-
-pub(crate) const RT_TABLE_MAIN: u8 = 254;
-pub(crate) const RT_TABLE_LOCAL: u8 = 255;
-
-pub(crate) const RTA_DST: u16 = 1;
-pub(crate) const RTA_OIF: u16 = 4;
-pub(crate) const RTA_GATEWAY: u16 = 5;
-pub(crate) const RTA_PREFSRC: u16 = 7;
-
-pub(crate) const RTN_UNICAST: u8 = 1;
-
-pub(crate) const RTPROT_KERNEL: u8 = 2;
-pub(crate) const RTPROT_STATIC: u8 = 4;
-
 pub(crate) const TCA_KIND: u16 = 1;
 pub(crate) const TCA_OPTIONS: u16 = 2;
 
 pub(crate) const TCA_TBF_PARMS: u16 = 1;
 pub(crate) const TCA_TBF_RATE64: u16 = 4;
 pub(crate) const TCA_TBF_BURST: u16 = 6;
-
-pub(crate) const VETH_INFO_PEER: u16 = 1;

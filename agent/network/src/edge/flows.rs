@@ -7,7 +7,6 @@ use rustix::io::Errno;
 
 use super::socket::{NetlinkSocket, is_errno};
 use crate::conntrack::{delete_request, dump_request};
-use crate::link;
 use crate::port::{PortProtocol, PublishedPort};
 
 /// Deletes the conntrack entries for these ports, so that existing flows follow the current
@@ -20,9 +19,8 @@ pub(super) fn flush_conntrack(ports: &[PublishedPort]) -> io::Result<()> {
     if ports.peek().is_none() {
         return Ok(());
     }
-    let responses = NetlinkSocket::route()?.request(&link::dump_addresses())?;
-    let addresses = responses.iter().filter_map(|body| link::read_address(body));
-    let addresses: Vec<Ipv4Addr> = addresses.map(|own| own.address).collect();
+    let addresses = NetlinkSocket::route()?.host_addresses()?;
+    let addresses: Vec<Ipv4Addr> = addresses.iter().map(|own| own.address).collect();
     let filter = NetlinkSocket::netfilter()?;
     for port in ports {
         let is_own = |to: Ipv4Addr| match port.address {

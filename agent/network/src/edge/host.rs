@@ -129,13 +129,15 @@ pub fn remove_all(data_dir: &Path) -> io::Result<()> {
 fn remove_bridges(owner: Mac, mut bridges: BTreeSet<String>) -> io::Result<()> {
     let socket = NetlinkSocket::route()?;
     let dumped = socket.request(&link::dump_links())?;
-    let links = dumped
+    let links: BTreeMap<_, _> = dumped
         .iter()
-        .filter_map(|body| link::read_name(body).zip(link::read_link(body)));
-    let links: BTreeMap<_, _> = links.filter(|(name, _)| name.starts_with("stoa")).collect();
-    bridges.retain(|name| !links.contains_key(name.as_str()));
-    let own = links.iter().filter(|(_, link)| link.mac == Some(owner));
-    bridges.extend(own.map(|(name, _)| (*name).to_owned()));
+        .filter_map(|body| link::read_link(body))
+        .filter(|link| link.name.starts_with("stoa"))
+        .map(|link| (link.name, link.mac))
+        .collect();
+    bridges.retain(|name| !links.contains_key(name));
+    let own = links.iter().filter(|(_, mac)| **mac == Some(owner));
+    bridges.extend(own.map(|(name, _)| name.clone()));
     for name in bridges {
         let prefix = format!("{name}-");
         for veth in links.keys().filter(|link| link.starts_with(&prefix)) {

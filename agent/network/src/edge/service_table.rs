@@ -25,7 +25,7 @@ use super::socket::{NetlinkSocket, is_errno};
 use crate::link::Mac;
 use crate::nftables::batch::NftBatch;
 use crate::service_rules::{OUTPUT_CHAIN, ServiceHost, ServiceHostPort, ServiceRules};
-use crate::{conntrack, link, service_route};
+use crate::{conntrack, route};
 
 /// How long a port stays with the host after a program last listened on it, so that the program
 /// can restart.
@@ -90,7 +90,7 @@ pub(super) fn table_name(owner: Mac) -> String {
 pub(super) fn remove_recorded_route(networks: &Path) -> io::Result<()> {
     let path = networks.join(RANGE_FILE);
     if let Ok(range) = fs::read_to_string(&path).unwrap_or_default().parse() {
-        let _was_not_needed = NetlinkSocket::route()?.request(&service_route::delete(range));
+        let _was_not_needed = NetlinkSocket::route()?.request(&route::delete_service_route(range));
         fs::remove_file(path)?;
     }
     Ok(())
@@ -182,7 +182,7 @@ impl ServiceTable {
         self.rules.forget_installed();
         if self.may_exist {
             self.send(&NftBatch::delete_table(self.rules.table()))?;
-            let route = service_route::delete(self.rules.host().range);
+            let route = route::delete_service_route(self.rules.host().range);
             let _was_not_needed = NetlinkSocket::route()?.request(&route);
             self.may_exist = false;
         }
@@ -302,9 +302,8 @@ fn interface_indices<'a>(names: impl Iterator<Item = &'a String>) -> io::Result<
 }
 
 fn host_addresses() -> io::Result<BTreeSet<Ipv4Addr>> {
-    let responses = NetlinkSocket::route()?.request(&link::dump_addresses())?;
-    let all = responses.iter().filter_map(|body| link::read_address(body));
-    Ok(all.map(|one| one.address).collect())
+    let all = NetlinkSocket::route()?.host_addresses()?;
+    Ok(all.iter().map(|host| host.address).collect())
 }
 
 /// Binds the port for a moment. SCTP is not tried, since that would load its kernel module.
@@ -378,10 +377,10 @@ fn ensure_route(host: &ServiceHost) -> io::Result<()> {
     if socket.connect((host.range.address_at(1), 443)).is_ok() {
         if socket.local_addr()?.ip().is_loopback() && source.is_some_and(|own| !own.is_loopback()) {
             // The route was added while the host had no address. The next repair replaces it.
-            NetlinkSocket::route()?.request(&service_route::delete(host.range))?;
+            NetlinkSocket::route()?.request(&route::delete_service_route(host.range))?;
         }
         return Ok(());
     }
-    let route = service_route::add(host.range, source.unwrap_or(Ipv4Addr::LOCALHOST));
+    let route = route::add_service_route(host.range, source.unwrap_or(Ipv4Addr::LOCALHOST));
     NetlinkSocket::route()?.ensure(&route)
 }

@@ -130,7 +130,7 @@ impl NetlinkSocket {
     /// Returns the MTU of an interface.
     pub(super) fn link_mtu(&self, index: link::InterfaceIndex) -> io::Result<u32> {
         let found = self.request(&link::get_by_index(index))?;
-        let mtu = found.first().and_then(|body| link::read_mtu(body));
+        let mtu = found.first().and_then(|body| link::read_link(body)?.mtu);
         mtu.ok_or_else(|| ErrorKind::InvalidData.into())
     }
 

@@ -10,7 +10,7 @@ use super::veth::configure_port;
 use super::{BridgeDevice, BridgeManager, IpLease, ensure_sysctl, veth_name};
 use crate::edge::reconcile::RepairPass;
 use crate::edge::socket::NetlinkSocket;
-use crate::link;
+use crate::{link, route};
 
 impl BridgeManager {
     /// Returns the runs whose veth pair is missing, which only their namespace can restore.
@@ -77,15 +77,12 @@ impl BridgeManager {
         id: &RunId,
         mtu: Option<u32>,
     ) -> io::Result<Option<IpLease>> {
-        let Some(device) = &self.device else {
+        let Some(lease) = self.lease(id, mtu) else {
             return Ok(None);
         };
-        let Some(endpoint) = self.endpoints.get(id) else {
-            return Ok(None);
-        };
-        let veth = veth_name(&device.name, device.subnet, endpoint.address);
+        let veth = veth_name(&lease.bridge, lease.subnet, lease.address);
         let is_missing = NetlinkSocket::route()?.find_link(&veth)?.is_none();
-        Ok(is_missing.then(|| device.lease(endpoint.address, mtu, &self.options)))
+        Ok(is_missing.then_some(lease))
     }
 }
 
@@ -97,7 +94,7 @@ impl BridgeDevice {
             self.subnet.gateway(),
             self.subnet,
         ))?;
-        socket.ensure(&link::add_subnet_route(self.index, self.subnet))?;
+        socket.ensure(&route::add_subnet_route(self.index, self.subnet))?;
         if rootless::host().is_some() {
             // br_netfilter would bridge a packet after DNAT, and isolated ports drop it.
             let _not_loaded = std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "0");

@@ -14,9 +14,9 @@ use stoa_runtime::edge::kernel::rootless;
 use super::{IpLease, ensure_sysctl};
 use crate::edge::namespace::NamespaceHandles;
 use crate::edge::socket::NetlinkSocket;
-use crate::link::{self, InterfaceIndex};
-use crate::qdisc;
+use crate::link::{self, InterfaceIndex, LinkInfo};
 use crate::subnet::Subnet;
+use crate::{qdisc, route};
 
 /// Returns the name of the host end of a run's veth pair.
 pub(super) fn veth_name(bridge: &str, subnet: Subnet, address: Ipv4Addr) -> String {
@@ -66,23 +66,33 @@ pub(in crate::edge) fn connect(
     let Some(services) = lease.loopback_services else {
         inner.request(&link::add_address(inside, lease.address, lease.subnet))?;
         return inner
-            .request(&link::add_route_via(inside, None, gateway))
+            .request(&route::add_route_via(inside, None, gateway))
             .map(drop);
     };
     inner.request(&link::add_address_with_prefix(inside, lease.address, 32))?;
     ensure_sysctl("conf/eth0/route_localnet", "1")?;
-    inner.request(&link::add_neighbour_route(inside, gateway))?;
-    inner.request(&link::add_route_via(inside, Some(services), gateway))?;
+    inner.request(&route::add_neighbour_route(inside, gateway))?;
+    inner.request(&route::add_route_via(inside, Some(services), gateway))?;
     inner
-        .request(&link::add_route_via(inside, None, gateway))
+        .request(&route::add_route_via(inside, None, gateway))
         .map(drop)
 }
 
 /// Returns true if the lease's veth pair exists, and is an active port of the bridge.
 pub(in crate::edge) fn is_connected(lease: &IpLease) -> io::Result<bool> {
+    Ok(find_active_port(lease)?.is_some())
+}
+
+/// Like [`is_connected`], but the pair must also have the lease's MTU.
+pub(in crate::edge) fn is_current(lease: &IpLease) -> io::Result<bool> {
+    let port = find_active_port(lease)?;
+    Ok(port.is_some_and(|veth| lease.mtu.is_none() || veth.mtu == lease.mtu))
+}
+
+fn find_active_port(lease: &IpLease) -> io::Result<Option<LinkInfo>> {
     let name = veth_name(&lease.bridge, lease.subnet, lease.address);
     let found = NetlinkSocket::route()?.find_link(&name)?;
-    Ok(found.is_some_and(|veth| veth.is_up && veth.master == Some(lease.index)))
+    Ok(found.filter(|veth| veth.is_up && veth.master == Some(lease.index)))
 }
 
 /// Configures the host end as a port of the bridge.
