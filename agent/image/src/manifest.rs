@@ -1,13 +1,14 @@
-//! Parses OCI and Docker image indexes, manifests and configurations.
+//! Interprets OCI image indexes, manifests and configurations, and picks the image for a host.
 //!
-//! See <https://github.com/opencontainers/image-spec>. Docker's manifest version 2, schema 2 has
-//! the same fields. Tools often omit `mediaType`, so the document type is inferred from the fields
-//! present.
+//! Docker's manifest version 2, schema 2 has the same fields. Tools often omit a document's
+//! `mediaType`, so its type is inferred from the fields present.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use oci_spec::image::{self as oci, ANNOTATION_REF_NAME, Descriptor};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 use stoa_runtime::container_spec::ImageConfig;
 
@@ -27,112 +28,58 @@ pub(crate) const ACCEPT_HEADER: &str = "application/vnd.oci.image.index.v1+json,
      application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.v2+json, */*";
 
-/// The annotation that holds the tag in an OCI layout.
-const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
-
 /// The annotation in which containerd and BuildKit write the whole name.
 const NAME_ANNOTATION: &str = "io.containerd.image.name";
 
-/// An OCI content descriptor: a reference to a blob or manifest.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct OciDescriptor {
-    /// The digest of the referenced content.
-    pub(crate) digest: Digest,
-    /// The size of the referenced content, in bytes.
-    #[serde(default)]
-    pub(crate) size: u64,
-    /// The platform that the referenced image is built for.
-    #[serde(default)]
-    pub(crate) platform: Option<Platform>,
-    #[serde(default)]
-    annotations: Option<BTreeMap<String, String>>,
+/// Returns an image's tag in an OCI layout.
+pub(crate) fn layout_tag(entry: &Descriptor) -> Option<&str> {
+    annotation(entry, ANNOTATION_REF_NAME)
 }
 
-impl OciDescriptor {
-    /// Returns the image's tag in an OCI layout.
-    pub(crate) fn tag(&self) -> Option<&str> {
-        self.annotation(TAG_ANNOTATION)
-    }
+/// Returns an image's name in an OCI layout. Some tools write it in place of the tag.
+pub(crate) fn layout_name(entry: &Descriptor) -> Option<&str> {
+    let in_tag = layout_tag(entry).filter(|tag| tag.contains([':', '/']));
+    annotation(entry, NAME_ANNOTATION).or(in_tag)
+}
 
-    /// Returns the image's name in an OCI layout. Some tools write it in place of the tag.
-    pub(crate) fn name(&self) -> Option<&str> {
-        let in_tag = self.tag().filter(|tag| tag.contains([':', '/']));
-        self.annotation(NAME_ANNOTATION).or(in_tag)
-    }
+fn annotation<'a>(entry: &'a Descriptor, key: &str) -> Option<&'a str> {
+    entry.annotations().as_ref()?.get(key).map(String::as_str)
+}
 
-    fn annotation(&self, key: &str) -> Option<&str> {
-        self.annotations.as_ref()?.get(key).map(String::as_str)
-    }
+/// Returns the digest of the content that a descriptor refers to.
+pub(crate) fn digest_of(descriptor: &Descriptor) -> Result<Digest, ImageErrorKind> {
+    Digest::parse(descriptor.digest().as_ref()).map_err(ImageErrorKind::Malformed)
 }
 
 /// An OS, architecture and variant.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Platform {
     os: String,
     architecture: String,
     variant: Option<String>,
 }
 
-/// The manifest of an image.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ImageManifest {
-    /// The image's configuration. Its digest is the image ID.
-    pub(crate) config: OciDescriptor,
-    /// The image's layers, the lowest first.
-    pub(crate) layers: Vec<OciDescriptor>,
-}
-
 /// The document that a digest or tag resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ImageDocument {
     /// An index of several images, typically one per platform.
-    Index(Vec<OciDescriptor>),
+    Index(Vec<Descriptor>),
     /// One image.
-    Manifest(ImageManifest),
+    Manifest {
+        /// The digest of the image's configuration, which is the image ID.
+        config: Digest,
+        /// The image's layers, the lowest first.
+        layers: Vec<Descriptor>,
+    },
 }
 
-/// An entry of an index. One whose digest is not SHA-256 must not invalidate the others
-/// (`descriptor.md`).
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum OciIndexEntry {
-    Supported(OciDescriptor),
-    Other { digest: String },
-}
-
-/// Returns the entries of an index that the agent can use.
-fn supported_entries(entries: Vec<OciIndexEntry>) -> Result<Vec<OciDescriptor>, ImageErrorKind> {
-    let mut supported = Vec::new();
-    let mut other = None;
-    for entry in entries {
-        match entry {
-            OciIndexEntry::Supported(descriptor) => supported.push(descriptor),
-            OciIndexEntry::Other { digest } => other = Some(digest),
-        }
-    }
-    if supported.is_empty()
-        && let Some(digest) = other
-    {
-        return Err(ImageErrorKind::Malformed(format!(
-            "its index has no valid entry with a sha256 digest, only {digest:?}"
-        )));
-    }
-    Ok(supported)
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ImageDocumentFields {
-    #[serde(default)]
-    manifests: Option<Vec<OciIndexEntry>>,
-    #[serde(default)]
-    config: Option<OciDescriptor>,
-    #[serde(default)]
-    layers: Option<Vec<OciDescriptor>>,
-    /// Only present in schema 1.
-    #[serde(default)]
-    fs_layers: Option<IgnoredAny>,
+/// Decodes a document as Go does, in which most tools are written: `null` stands for an absent
+/// field, and an absent field for an empty one. `empty` has those that `oci-spec` requires.
+fn decode<T: DeserializeOwned>(document: &Value, mut empty: Value) -> serde_json::Result<T> {
+    let mut without_nulls = json!({});
+    json_patch::merge(&mut without_nulls, document);
+    json_patch::merge(&mut empty, &without_nulls);
+    serde_json::from_value(empty)
 }
 
 impl ImageDocument {
@@ -141,35 +88,59 @@ impl ImageDocument {
     /// # Errors
     /// The document does not describe a runnable image.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ImageErrorKind> {
-        let fields: ImageDocumentFields = codec::from_slice(bytes).map_err(|error| {
-            ImageErrorKind::Malformed(format!("its manifest cannot be read: {error}"))
-        })?;
-        match fields {
-            ImageDocumentFields {
-                manifests: Some(manifests),
-                ..
-            } => supported_entries(manifests).map(Self::Index),
-            ImageDocumentFields {
-                config: Some(config),
-                layers,
-                ..
-            } => Ok(Self::Manifest(ImageManifest {
-                config,
-                layers: layers.unwrap_or_default(),
-            })),
-            ImageDocumentFields {
-                fs_layers: Some(_), ..
-            } => Err(ImageErrorKind::Malformed(
-                "its manifest uses schema 1, which has been obsolete since 2016".to_owned(),
-            )),
-            ImageDocumentFields { .. } => Err(ImageErrorKind::Malformed(
-                "it is not a container image".to_owned(),
-            )),
+        let unreadable =
+            |error| ImageErrorKind::Malformed(format!("its manifest cannot be read: {error}"));
+        let document: Value = codec::from_slice(bytes).map_err(unreadable)?;
+        let has = |field: &str| !document[field].is_null();
+        let empty = json!({"schemaVersion": 2, "layers": []});
+
+        if has("manifests") {
+            let index: oci::ImageIndex = decode(&document, empty).map_err(unreadable)?;
+            return supported_entries(index.manifests()).map(Self::Index);
         }
+        if has("config") {
+            let manifest: oci::ImageManifest = decode(&document, empty).map_err(unreadable)?;
+            return Ok(Self::Manifest {
+                config: digest_of(manifest.config())?,
+                layers: manifest.layers().clone(),
+            });
+        }
+        let problem = if has("fsLayers") {
+            "its manifest uses schema 1, which has been obsolete since 2016"
+        } else {
+            "it is not a container image"
+        };
+        Err(ImageErrorKind::Malformed(problem.to_owned()))
     }
 }
 
+/// Returns the entries of an index that the agent can use. One whose digest is not SHA-256 must
+/// not invalidate the others (`descriptor.md`).
+fn supported_entries(entries: &[Descriptor]) -> Result<Vec<Descriptor>, ImageErrorKind> {
+    let is_supported = |entry: &&Descriptor| entry.as_digest_sha256().is_some();
+    let supported: Vec<_> = entries.iter().filter(is_supported).cloned().collect();
+    if supported.is_empty()
+        && let Some(other) = entries.first()
+    {
+        return Err(ImageErrorKind::Malformed(format!(
+            "its index has no entry with a sha256 digest, only \"{}\"",
+            other.digest()
+        )));
+    }
+    Ok(supported)
+}
+
 impl Platform {
+    /// Returns the platform that an entry of an index names.
+    fn of_entry(entry: &Descriptor) -> Option<Self> {
+        let platform = entry.platform().as_ref()?;
+        Some(Self {
+            os: platform.os().to_string(),
+            architecture: platform.architecture().to_string(),
+            variant: platform.variant().clone(),
+        })
+    }
+
     /// Returns the platform for a Rust architecture name.
     pub(crate) fn from_rust_arch(architecture: &str) -> Self {
         let (architecture, variant) = match architecture {
@@ -237,25 +208,21 @@ impl Platform {
 /// # Errors
 /// No image matches.
 pub(crate) fn select_for_platform<'a>(
-    offered: &'a [OciDescriptor],
+    offered: &'a [Descriptor],
     host_platform: &Platform,
-) -> Result<&'a OciDescriptor, ImageErrorKind> {
-    let rank = |one: &&OciDescriptor| {
-        one.platform
-            .as_ref()
-            .and_then(|platform| host_platform.rank(platform))
-    };
-    let fitting = offered.iter().filter(|one| rank(one).is_some());
+) -> Result<&'a Descriptor, ImageErrorKind> {
+    let rank = |entry: &&Descriptor| host_platform.rank(&Platform::of_entry(entry)?);
+    let fitting = offered.iter().filter(|entry| rank(entry).is_some());
     if let Some(best) = fitting.min_by_key(rank) {
         return Ok(best);
     }
-    if let Some(one) = offered.iter().find(|one| one.platform.is_none()) {
-        return Ok(one);
+    if let Some(entry) = offered.iter().find(|entry| entry.platform().is_none()) {
+        return Ok(entry);
     }
-    let platforms = offered.iter().filter_map(|one| one.platform.as_ref());
+    let platforms = offered.iter().filter_map(Platform::of_entry);
     // Signatures and attestations use the platform `unknown`.
     let platforms = platforms.filter(|platform| platform.os != "unknown");
-    let mut texts: Vec<String> = platforms.map(Platform::display_name).collect();
+    let mut texts: Vec<String> = platforms.map(|platform| platform.display_name()).collect();
     texts.sort();
     texts.dedup();
     texts.truncate(10);
@@ -270,18 +237,18 @@ pub(crate) fn select_for_platform<'a>(
 }
 
 /// Returns the images of an OCI layout that have this tag, or all images if no tag is given.
-pub(crate) fn filter_by_tag(images: Vec<OciDescriptor>, tag: Option<&str>) -> Vec<OciDescriptor> {
+pub(crate) fn filter_by_tag(images: Vec<Descriptor>, tag: Option<&str>) -> Vec<Descriptor> {
     let Some(tag) = tag else {
         return images;
     };
-    let has_tag = |image: &OciDescriptor| image.tag() == Some(tag);
+    let has_tag = |image: &Descriptor| layout_tag(image) == Some(tag);
     images.into_iter().filter(has_tag).collect()
 }
 
 /// Whether the images have different tags, so that the user must choose one. Images with the same
 /// tag differ only by platform.
-pub(crate) fn is_ambiguous(images: &[OciDescriptor]) -> bool {
-    let names: BTreeSet<Option<&str>> = images.iter().map(OciDescriptor::tag).collect();
+pub(crate) fn is_ambiguous(images: &[Descriptor]) -> bool {
+    let names: BTreeSet<Option<&str>> = images.iter().map(layout_tag).collect();
     names.len() > 1
 }
 
@@ -294,35 +261,6 @@ pub(crate) struct ParsedImageConfig {
     pub(crate) process: ImageConfig,
 }
 
-#[derive(Deserialize)]
-struct ConfigFields {
-    #[serde(default)]
-    os: String,
-    #[serde(default)]
-    architecture: String,
-    rootfs: RootFs,
-    #[serde(default)]
-    config: Option<OciProcessConfig>,
-}
-
-#[derive(Deserialize)]
-struct RootFs {
-    #[serde(default)]
-    diff_ids: Option<Vec<Digest>>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct OciProcessConfig {
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
-    env: Option<Vec<String>>,
-    user: Option<String>,
-    working_dir: Option<String>,
-    stop_signal: Option<String>,
-    volumes: Option<BTreeMap<String, serde_json::Value>>,
-}
-
 impl ParsedImageConfig {
     /// Parses an image configuration.
     ///
@@ -332,54 +270,62 @@ impl ParsedImageConfig {
         bytes: &[u8],
         host_platform: Option<&Platform>,
     ) -> Result<Self, ImageErrorKind> {
-        let fields: ConfigFields = codec::from_slice(bytes).map_err(|error| {
-            ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"))
-        })?;
+        let unreadable =
+            |error| ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"));
+        let document: Value = codec::from_slice(bytes).map_err(unreadable)?;
+        let mut empty = json!({"os": "", "architecture": ""});
+        // An artifact that is no image, such as a Helm chart, has no `rootfs`.
+        if document["rootfs"].is_object() {
+            empty["rootfs"] = json!({"type": "layers", "diff_ids": []});
+        }
+        let image: oci::ImageConfiguration = decode(&document, empty).map_err(unreadable)?;
+
         let platform = Platform {
-            os: fields.os,
-            architecture: fields.architecture,
+            os: image.os().to_string(),
+            architecture: image.architecture().to_string(),
             variant: None,
         };
         let is_known = !platform.os.is_empty() && !platform.architecture.is_empty();
         if is_known
             && let Some(host_platform) =
-                host_platform.filter(|it| !it.has_architecture_of(&platform))
+                host_platform.filter(|host| !host.has_architecture_of(&platform))
         {
             return Err(ImageErrorKind::OtherPlatform {
                 offered: platform.display_name(),
                 here: host_platform.display_name(),
             });
         }
-        let diff_ids = fields.rootfs.diff_ids.unwrap_or_default();
+        let diff_ids = image.rootfs().diff_ids();
         if diff_ids.len() > LAYERS_MAX {
             let count = diff_ids.len();
             return Err(ImageErrorKind::Malformed(format!(
                 "it has {count} layers, but the kernel supports at most {LAYERS_MAX}"
             )));
         }
+        let diff_ids: Result<_, _> = diff_ids.iter().map(|id| Digest::parse(id)).collect();
         Ok(Self {
-            diff_ids,
-            process: fields.config.unwrap_or_default().into(),
+            diff_ids: diff_ids.map_err(ImageErrorKind::Malformed)?,
+            process: image.config().as_ref().map(process).unwrap_or_default(),
         })
     }
 }
 
-impl From<OciProcessConfig> for ImageConfig {
-    fn from(process: OciProcessConfig) -> Self {
-        let variable = |text: String| match text.split_once('=') {
-            Some((name, value)) => (name.to_owned(), value.to_owned()),
-            None => (text, String::new()),
-        };
-        let env = process.env.unwrap_or_default();
-        Self {
-            entrypoint: process.entrypoint.unwrap_or_default(),
-            cmd: process.cmd.unwrap_or_default(),
-            env: env.into_iter().map(variable).collect(),
-            user: process.user.unwrap_or_default(),
-            working_dir: process.working_dir.unwrap_or_default(),
-            stop_signal: process.stop_signal.unwrap_or_default(),
-            volumes: process.volumes.unwrap_or_default().into_keys().collect(),
-        }
+fn process(config: &oci::Config) -> ImageConfig {
+    let variable = |text: &String| {
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        (name.to_owned(), value.to_owned())
+    };
+    // The library returns them in a random order.
+    let mut volumes = config.volumes().clone().unwrap_or_default();
+    volumes.sort();
+    ImageConfig {
+        entrypoint: config.entrypoint().clone().unwrap_or_default(),
+        cmd: config.cmd().clone().unwrap_or_default(),
+        env: config.env().iter().flatten().map(variable).collect(),
+        user: config.user().clone().unwrap_or_default(),
+        working_dir: config.working_dir().clone().unwrap_or_default(),
+        stop_signal: config.stop_signal().clone().unwrap_or_default(),
+        volumes,
     }
 }
 
@@ -409,9 +355,16 @@ impl DockerArchiveEntry {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    const DOCKER_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
+
+    /// Returns a descriptor with these fields.
+    fn descriptor(mut fields: Value) -> Value {
+        fields["mediaType"] = json!(DOCKER_LAYER);
+        fields["size"] = json!(1);
+        fields
+    }
 
     fn digest(of: &str) -> String {
         Digest::compute(of.as_bytes()).to_string()
@@ -419,7 +372,7 @@ mod tests {
 
     #[test]
     fn the_document_type_is_inferred_from_its_fields() {
-        let part = json!({"digest": digest("a"), "size": 1});
+        let part = descriptor(json!({"digest": digest("a"), "urls": null}));
         for (document, expected) in [
             (
                 json!({"manifests": [part], "annotations": null}),
@@ -430,7 +383,7 @@ mod tests {
             (json!({"fsLayers": []}), Err("schema 1")),
             (json!({"a": 1}), Err("not a container image")),
             (
-                json!({"config": {"digest": "sha512:00"}}),
+                json!({"config": descriptor(json!({"digest": format!("sha512:{:0128}", 0)}))}),
                 Err("not a digest"),
             ),
         ] {
@@ -439,7 +392,7 @@ mod tests {
                 expected,
             ) {
                 (Ok(ImageDocument::Index(_)), Ok("index"))
-                | (Ok(ImageDocument::Manifest(_)), Ok("manifest")) => {}
+                | (Ok(ImageDocument::Manifest { .. }), Ok("manifest")) => {}
                 (Err(fault), Err(part)) if fault.to_string().contains(part) => {}
                 (found, _) => panic!("{document}: {found:?}"),
             }
@@ -450,7 +403,8 @@ mod tests {
     fn the_image_for_this_platform_is_picked() {
         let offer = |os: &str, architecture: &str, variant: Option<&str>| {
             let name = format!("{os}{architecture}{variant:?}");
-            json!({"digest": digest(&name), "platform": {"os": os, "architecture": architecture, "variant": variant}})
+            let platform = json!({"os": os, "architecture": architecture, "variant": variant});
+            descriptor(json!({"digest": digest(&name), "platform": platform}))
         };
         let all = json!([
             offer("windows", "amd64", None),
@@ -461,7 +415,7 @@ mod tests {
             offer("linux", "arm64", None),
             offer("unknown", "unknown", None),
         ]);
-        let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
+        let all: Vec<Descriptor> = serde_json::from_value(all).unwrap();
         for (host_platform, index) in [("x86_64", 2), ("arm", 4), ("aarch64", 5)] {
             let found =
                 select_for_platform(&all, &Platform::from_rust_arch(host_platform)).unwrap();
@@ -476,15 +430,18 @@ mod tests {
             fault.contains(offered) && fault.contains("linux/riscv64"),
             "{fault}"
         );
-        let silent: Vec<OciDescriptor> =
-            serde_json::from_value(json!([{"digest": digest("a")}])).unwrap();
+        let silent: Vec<Descriptor> =
+            serde_json::from_value(json!([descriptor(json!({"digest": digest("a")}))])).unwrap();
         assert!(select_for_platform(&silent, &Platform::from_rust_arch("arm")).is_ok());
         assert!(select_for_platform(&[], &Platform::from_rust_arch("arm")).is_err());
     }
 
     #[test]
     fn the_highest_amd64_level_that_the_cpu_has_is_picked() {
-        let offer = |digest: String, variant: &str| json!({"digest": digest, "platform": {"os": "linux", "architecture": "amd64", "variant": variant}});
+        let offer = |digest: String, variant: &str| {
+            let platform = json!({"os": "linux", "architecture": "amd64", "variant": variant});
+            descriptor(json!({"digest": digest, "platform": platform}))
+        };
         let foreign = offer(format!("sha512:{}", "0".repeat(128)), "v1");
         let index =
             json!({"manifests": [foreign, offer(digest("2"), "v2"), offer(digest("3"), "v3")]});
@@ -496,7 +453,7 @@ mod tests {
             let host = Platform::from_rust_arch("x86_64").with_amd64_level(level);
             let found = select_for_platform(&all, &host).ok();
             assert_eq!(
-                found.map(|one| one.digest.to_string()),
+                found.map(|entry| entry.digest().to_string()),
                 expected.map(digest)
             );
         }
@@ -507,10 +464,11 @@ mod tests {
 
     #[test]
     fn images_of_a_layout_have_names() {
-        let image =
-            |tag: &str| json!({"digest": digest(tag), "annotations": {TAG_ANNOTATION: tag}});
+        let image = |tag: &str| {
+            descriptor(json!({"digest": digest(tag), "annotations": {ANNOTATION_REF_NAME: tag}}))
+        };
         let all = json!([image("a"), image("b"), image("b")]);
-        let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
+        let all: Vec<Descriptor> = serde_json::from_value(all).unwrap();
         for (tag, count, must_choose) in [
             (None, 3, true),
             (Some("a"), 1, false),
@@ -558,6 +516,20 @@ mod tests {
             ParsedImageConfig::parse(bytes.as_bytes(), Some(&Platform::from_rust_arch("aarch64")))
                 .unwrap_err();
         assert!(fault.to_string().contains("is for linux/amd64"), "{fault}");
+    }
+
+    #[test]
+    fn a_configuration_may_have_nulls_and_omit_fields() {
+        let config = json!({
+            "created": null, "history": null, "rootfs": {"diff_ids": null},
+            "config": {"Labels": {"a": null}, "ExposedPorts": {"80/tcp": null}, "Volumes": null},
+        });
+        let host = Platform::from_rust_arch("x86_64");
+        let found = ParsedImageConfig::parse(config.to_string().as_bytes(), Some(&host)).unwrap();
+        assert_eq!((found.diff_ids, found.process), Default::default());
+
+        let chart = ParsedImageConfig::parse(br#"{"name": "chart"}"#, None).unwrap_err();
+        assert!(chart.to_string().contains("rootfs"), "{chart}");
     }
 
     #[test]

@@ -27,6 +27,7 @@ use crate::edge::fetch::sink::{DownloadSink, FetchMeter};
 use crate::error::ImageErrorKind;
 use crate::fetch::error::FetchError;
 use crate::fetch::progress::{FetchProgress, FetchStage};
+use crate::manifest::digest_of;
 
 /// Maximum number of layers of one image fetched concurrently.
 const CONCURRENCY: usize = 4;
@@ -207,7 +208,7 @@ impl LayerPullJob {
                 })
             }
             LayerOrigin::Registry(registry, layers) => {
-                let digest = &layers.get(index).ok_or_else(missing)?.digest;
+                let digest = &digest_of(layers.get(index).ok_or_else(missing)?)?;
                 let staging = self.store.staging_path();
                 let downloaded = async {
                     let mut sink = self.create_sink(index, staging.path()).await?;

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use oci_spec::image::Descriptor;
 use stoa_manifests::codec;
 use tar::Archive;
 
@@ -20,11 +21,11 @@ use super::origin::{LayerOrigin, ResolvedImage, verify_digest};
 use crate::digest::Digest;
 use crate::edge::fetch::decompress::{HEADER_BYTES_MAX, HeaderLimitReader};
 use crate::error::ImageErrorKind;
-use crate::fetch::format::StreamCompression;
 use crate::layer_entry::normalize_path;
+use crate::magic::StreamCompression;
 use crate::manifest::{
-    DOCUMENT_MAX, DockerArchiveEntry, ImageDocument, ImageManifest, OciDescriptor, Platform,
-    filter_by_tag, is_ambiguous, select_for_platform,
+    DOCUMENT_MAX, DockerArchiveEntry, ImageDocument, Platform, digest_of, filter_by_tag,
+    is_ambiguous, select_for_platform,
 };
 use crate::name::{LocalImage, LocalImageFormat};
 
@@ -238,7 +239,7 @@ impl LocalImageSource {
     /// Reads the entry of the top-level index, which may also list one image per platform.
     fn select_document(
         &self,
-        images: &[OciDescriptor],
+        images: &[Descriptor],
         platform: &Platform,
     ) -> Result<ImageDocument, ImageErrorKind> {
         match images {
@@ -257,11 +258,11 @@ impl LocalImageSource {
     ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
         for _ in 0..INDEXES_MAX {
             match document {
-                ImageDocument::Manifest(ImageManifest { config, layers }) => {
-                    let bytes = self.read(&blob_path(&config.digest))?;
-                    verify_digest("its configuration", &bytes, &config.digest)?;
-                    let layers = layers.iter().map(|layer| blob_path(&layer.digest));
-                    return Ok((bytes, layers.collect()));
+                ImageDocument::Manifest { config, layers } => {
+                    let bytes = self.read(&blob_path(&config))?;
+                    verify_digest("its configuration", &bytes, &config)?;
+                    let layers = layers.iter().map(|layer| Ok(blob_path(&digest_of(layer)?)));
+                    return Ok((bytes, layers.collect::<Result<_, ImageErrorKind>>()?));
                 }
                 ImageDocument::Index(images) => {
                     document = self.read_document(select_for_platform(&images, platform)?)?
@@ -273,9 +274,10 @@ impl LocalImageSource {
         ))
     }
 
-    fn read_document(&self, one: &OciDescriptor) -> Result<ImageDocument, ImageErrorKind> {
-        let bytes = self.read(&blob_path(&one.digest))?;
-        verify_digest("its manifest", &bytes, &one.digest)?;
+    fn read_document(&self, entry: &Descriptor) -> Result<ImageDocument, ImageErrorKind> {
+        let digest = digest_of(entry)?;
+        let bytes = self.read(&blob_path(&digest))?;
+        verify_digest("its manifest", &bytes, &digest)?;
         ImageDocument::parse(&bytes)
     }
 

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::image_store::{ImageStore, with_store};
+use oci_spec::image::Descriptor;
+
 use super::local::LocalImageSource;
 use super::registry::RegistryClient;
 use crate::digest::{Digest, chain_ids};
 use crate::error::ImageErrorKind;
-use crate::manifest::{OciDescriptor, ParsedImageConfig, Platform};
+use crate::manifest::{ParsedImageConfig, Platform};
 use crate::name::LocalImage;
 
 /// A resolved image whose layers may not be fetched yet.
@@ -31,7 +33,7 @@ pub(super) struct ResolvedImage {
 #[derive(Debug)]
 pub(super) enum LayerOrigin {
     /// The layers are in a registry.
-    Registry(Box<RegistryClient>, Vec<OciDescriptor>),
+    Registry(Box<RegistryClient>, Vec<Descriptor>),
     /// The layers are in local files with these names and sizes.
     Local(Arc<LocalImageSource>, Vec<(String, u64)>),
 }
@@ -49,7 +51,7 @@ impl LayerOrigin {
     /// Returns the compressed layer sizes, base layer first.
     pub(super) fn sizes(&self) -> Vec<u64> {
         match self {
-            Self::Registry(_, layers) => layers.iter().map(|layer| layer.size).collect(),
+            Self::Registry(_, layers) => layers.iter().map(Descriptor::size).collect(),
             Self::Local(_, layers) => layers.iter().map(|(_, size)| *size).collect(),
         }
     }

@@ -28,7 +28,7 @@ use crate::fetch::response::DownloadAction;
 use crate::image_store::access_keys;
 use crate::login::{Challenge, parse_token, token_url};
 use crate::manifest::{
-    ACCEPT_HEADER, DOCUMENT_MAX, ImageDocument, ImageManifest, Platform, select_for_platform,
+    ACCEPT_HEADER, DOCUMENT_MAX, ImageDocument, Platform, digest_of, select_for_platform,
 };
 use crate::name::RegistryReference;
 
@@ -133,19 +133,19 @@ impl RegistryClient {
             }
             version.get_or_insert_with(|| Digest::compute(&bytes));
             match ImageDocument::parse(&bytes)? {
-                ImageDocument::Manifest(ImageManifest { config, layers }) => {
-                    let bytes = self.read(&format!("blobs/{}", config.digest)).await?;
-                    verify_digest("its configuration", &bytes, &config.digest)?;
+                ImageDocument::Manifest { config, layers } => {
+                    let bytes = self.read(&format!("blobs/{config}")).await?;
+                    verify_digest("its configuration", &bytes, &config)?;
                     let origin = LayerOrigin::Registry(Box::new(self), layers);
                     return ResolvedImage::new(bytes, unchecked, version, origin);
                 }
                 ImageDocument::Index(images) => {
                     let entry = select_for_platform(&images, platform)?;
                     // As in containerd, the index overrules the configuration.
-                    if entry.platform.is_some() {
+                    if entry.platform().is_some() {
                         unchecked = None;
                     }
-                    let digest = entry.digest.clone();
+                    let digest = digest_of(entry)?;
                     path = digest.to_string();
                     wanted = Some(digest);
                 }

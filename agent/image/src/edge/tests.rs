@@ -92,6 +92,11 @@ fn layer(path: &str, content: &str) -> (Vec<u8>, Digest) {
     (packed.finish().unwrap(), Digest::compute(&plain))
 }
 
+/// Returns a descriptor. The agent infers the type of content from the content.
+fn descriptor(digest: &str, size: usize) -> Value {
+    json!({"mediaType": "application/octet-stream", "digest": digest, "size": size})
+}
+
 /// A two-layer image: its blobs by digest, and its manifest.
 struct TestImage {
     parts: BTreeMap<String, Vec<u8>>,
@@ -112,7 +117,7 @@ impl TestImage {
         let mut parts = BTreeMap::new();
         let mut part = |bytes: Vec<u8>| {
             let digest = Digest::compute(&bytes).to_string();
-            let named = json!({"digest": digest, "size": bytes.len()});
+            let named = descriptor(&digest, bytes.len());
             parts.insert(digest, bytes);
             named
         };
@@ -326,7 +331,9 @@ async fn as_root_a_failed_pull_reports_its_cause() {
         path if path.contains("/forged/blobs/") => ("200 OK", String::new(), b"{}".to_vec()),
         path if path.contains("/other/") => {
             let platform = json!({"os": "linux", "architecture": "pdp11"});
-            let index = json!({"manifests": [{"digest": Digest::compute(b"").to_string(), "platform": platform}]});
+            let mut entry = descriptor(&Digest::compute(b"").to_string(), 0);
+            entry["platform"] = platform;
+            let index = json!({"manifests": [entry]});
             ("200 OK", String::new(), index.to_string().into_bytes())
         }
         path if path.contains("/page/") => ("200 OK", String::new(), b"<html>".to_vec()),
@@ -385,8 +392,9 @@ async fn as_root_pulls_from_local_directories_and_archives() {
     for (name, bytes) in pushed.parts.clone().into_iter().chain([manifest]) {
         fs::write(blobs.join(name.trim_start_matches("sha256:")), bytes).unwrap();
     }
-    let tag = json!({"org.opencontainers.image.ref.name": "bb"});
-    let index = json!({"manifests": [{"digest": digest.to_string(), "annotations": tag}]});
+    let mut entry = descriptor(&digest.to_string(), pushed.manifest.len());
+    entry["annotations"] = json!({"org.opencontainers.image.ref.name": "bb"});
+    let index = json!({"manifests": [entry]});
     fs::write(dir.join("index.json"), index.to_string()).unwrap();
     let manifest: Value = serde_json::from_slice(&pushed.manifest).unwrap();
     let file = |part: &Value| {

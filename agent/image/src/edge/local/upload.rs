@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::{LocalImageFiles, LocalImageSource, index_archive, locate};
 use crate::edge::origin::ResolvedImage;
 use crate::error::ImageErrorKind;
-use crate::manifest::{ImageDocument, OciDescriptor, Platform};
+use crate::manifest::{ImageDocument, Platform, layout_name, layout_tag};
 use crate::name::LocalImageFormat;
 
 /// An image, and the names that its archive gives it.
@@ -64,12 +64,14 @@ impl LocalImageSource {
     ) -> Result<Vec<SavedImage>, ImageErrorKind> {
         let entries = match ImageDocument::parse(&self.read("index.json")?)? {
             ImageDocument::Index(entries) => entries,
-            ImageDocument::Manifest(_) => Vec::new(),
+            ImageDocument::Manifest { .. } => Vec::new(),
         };
         // Entries with the same name differ by platform.
-        let mut by_name: BTreeMap<_, Vec<OciDescriptor>> = BTreeMap::new();
+        let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for entry in &entries {
-            let same = by_name.entry((entry.name(), entry.tag())).or_default();
+            let same = by_name
+                .entry((layout_name(entry), layout_tag(entry)))
+                .or_default();
             same.push(entry.clone());
         }
         let images = by_name.into_iter().map(|((name, _), entries)| {

@@ -21,7 +21,9 @@ fn archive(images: &[(&str, &TestImage)], docker: bool) -> Vec<u8> {
         entries.push(if docker {
             json!({"Config": file(&manifest["config"]), "RepoTags": [name], "Layers": layers})
         } else {
-            json!({"digest": digest, "annotations": {"io.containerd.image.name": name}})
+            let mut entry = descriptor(&digest.to_string(), 0);
+            entry["annotations"] = json!({"io.containerd.image.name": name});
+            entry
         });
     }
     let (name, index) = if docker {
