@@ -2,6 +2,8 @@
 //!
 //! A gRPC message is a compression flag byte, a four-byte length, and the protobuf payload.
 
+use prost::Message;
+
 /// The request path.
 pub(crate) const PATH: &str = "/grpc.health.v1.Health/Check";
 
@@ -13,23 +15,14 @@ const OK: &str = "0";
 const NOT_FOUND: &str = "5";
 const UNIMPLEMENTED: &str = "12";
 
-// Protobuf tags of `HealthCheckRequest.service` and `HealthCheckResponse.status`.
-const SERVICE_TAG: u8 = 0x0a;
-const STATUS_TAG: u8 = 0x08;
-
 // Values of `HealthCheckResponse.ServingStatus`.
-const SERVING: u8 = 1;
-const NOT_SERVING: u8 = 2;
-const SERVICE_UNKNOWN: u8 = 3;
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+const SERVICE_UNKNOWN: i32 = 3;
 
-/// Encodes a `HealthCheckRequest`, in which `service` is protobuf field 1.
+/// Encodes a `HealthCheckRequest`, whose one field is a string. prost encodes a `String` so.
 pub(crate) fn request(service: &str) -> Vec<u8> {
-    let mut message = Vec::new();
-    if !service.is_empty() {
-        message.push(SERVICE_TAG);
-        varint(service.len() as u64, &mut message);
-        message.extend_from_slice(service.as_bytes());
-    }
+    let message = service.to_owned().encode_to_vec();
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
     let mut framed = vec![0];
     framed.extend_from_slice(&length.to_be_bytes());
@@ -49,29 +42,13 @@ pub(crate) fn check_response(status: Option<&str>, body: &[u8]) -> Result<(), St
         Some(code) => return Err(format!("gRPC status {code}")),
         None => return Err("it does not speak gRPC".to_owned()),
     }
-    match serving_status(body.get(PREFIX_BYTES..).unwrap_or_default()) {
-        Some(SERVING) => Ok(()),
-        Some(NOT_SERVING) => Err("it is not serving".to_owned()),
-        Some(SERVICE_UNKNOWN) => Err("the service is unknown".to_owned()),
-        Some(_) | None => Err("its serving status is unknown".to_owned()),
+    // prost encodes an `i32` as a message with that one field, which is a `HealthCheckResponse`.
+    match i32::decode(body.get(PREFIX_BYTES..).unwrap_or_default()) {
+        Ok(SERVING) => Ok(()),
+        Ok(NOT_SERVING) => Err("it is not serving".to_owned()),
+        Ok(SERVICE_UNKNOWN) => Err("the service is unknown".to_owned()),
+        Ok(_) | Err(_) => Err("its serving status is unknown".to_owned()),
     }
-}
-
-/// Decodes the status from a `HealthCheckResponse`, where it is protobuf field 1. Protobuf omits a
-/// zero status, and other fields may follow the status.
-fn serving_status(message: &[u8]) -> Option<u8> {
-    match message {
-        [STATUS_TAG, status, ..] => Some(*status),
-        _ => None,
-    }
-}
-
-fn varint(mut number: u64, into: &mut Vec<u8>) {
-    while number >= 0x80 {
-        into.push((number & 0x7f) as u8 | 0x80);
-        number >>= 7;
-    }
-    into.push(number as u8);
 }
 
 #[cfg(test)]

@@ -181,7 +181,9 @@ impl ClusterCa {
         let key = PrivatePkcs8KeyDer::from_pem_slice(key_pem.as_bytes())
             .map_err(|_pem| PkiError::Pem("ca.key"))?;
         Ok(Self {
-            hash: hex(digest::digest(&digest::SHA256, &certificate).as_ref()),
+            hash: base16ct::lower::encode_string(
+                digest::digest(&digest::SHA256, &certificate).as_ref(),
+            ),
             mac: hmac::Key::new(hmac::HMAC_SHA256, key.secret_pkcs8_der()),
             certificate_pem: first_certificate(certificate_pem).to_owned(),
             key_pem: key_pem.to_owned(),
@@ -346,7 +348,9 @@ impl ClusterCa {
             ca_hash: self.hash.clone(),
             agent: agent.map(str::to_owned),
         };
-        token.mac = hex(hmac::sign(&self.mac, token.signed_part().as_bytes()).as_ref());
+        token.mac = base16ct::lower::encode_string(
+            hmac::sign(&self.mac, token.signed_part().as_bytes()).as_ref(),
+        );
         token.to_string()
     }
 
@@ -354,7 +358,7 @@ impl ClusterCa {
     #[must_use]
     pub(crate) fn verify_token(&self, text: &str) -> Option<JoinToken> {
         let token = JoinToken::parse(text).ok()?;
-        let mac = unhex(&token.mac)?;
+        let mac = base16ct::mixed::decode_vec(&token.mac).ok()?;
         hmac::verify(&self.mac, token.signed_part().as_bytes(), &mac).ok()?;
         Some(token)
     }
@@ -444,18 +448,7 @@ fn first_certificate(pem: &str) -> &str {
 
 /// The SHA-256 of a public key, which identifies it.
 pub(super) fn key_hash(key: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, key).as_ref())
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes().chunks(2);
-    digits
-        .map(|two| u8::from_str_radix(std::str::from_utf8(two).ok()?, 16).ok())
-        .collect()
+    base16ct::lower::encode_string(digest::digest(&digest::SHA256, key).as_ref())
 }
 
 /// Makes a key on the curve P-256, which every client accepts and which signs tokens as ES256.

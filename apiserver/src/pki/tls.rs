@@ -12,7 +12,7 @@ use stoa_objects::user::{SERVERS, User};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
-use super::ca::{hex, key_hash};
+use super::ca::key_hash;
 use super::dates::issued_s;
 use super::verifier::GroupClientVerifier;
 use super::{CertAndKey, ClusterCa, PkiError};
@@ -115,7 +115,7 @@ pub fn cert_identity(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
     Some(CertIdentity {
         user,
         key: key_hash(&parsed.public_key().subject_public_key.data),
-        serial: normalize_serial(&hex(parsed.raw_serial())),
+        serial: normalize_serial(&base16ct::lower::encode_string(parsed.raw_serial())),
         // Stoa's certificates are backdated, so `notBefore` is not the issue time.
         issued_s: issued_s(parsed.raw_serial(), seconds(validity.not_before)?),
         expires_s: seconds(validity.not_after)?,
@@ -162,7 +162,7 @@ fn key_id(certificate: &X509Certificate<'_>) -> Option<String> {
         let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() else {
             return None;
         };
-        Some(hex(id.0))
+        Some(base16ct::lower::encode_string(id.0))
     })
 }
 
@@ -184,7 +184,9 @@ pub fn serial_of_pem(text: &str) -> Result<String, PkiError> {
         return Err(wrong);
     };
     match x509_parser::parse_x509_certificate(&certificate) {
-        Ok((_, parsed)) => Ok(normalize_serial(&hex(parsed.raw_serial()))),
+        Ok((_, parsed)) => Ok(normalize_serial(&base16ct::lower::encode_string(
+            parsed.raw_serial(),
+        ))),
         Err(_der) => Err(wrong),
     }
 }

@@ -116,12 +116,7 @@ pub fn group(first_task_id: &str, launched_s: f64) -> String {
 }
 
 fn digest(text: &str) -> String {
-    let digest = Sha256::digest(text.as_bytes());
-    digest
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    base16ct::lower::encode_string(&Sha256::digest(text)[..8])
 }
 
 /// Returns the text in lower case, with each sequence of non-alphanumeric characters replaced by

@@ -17,8 +17,8 @@ use crate::digest::Digest;
 use crate::edge::fetch::decompress::decompressed;
 use crate::edge::fetch::disk_budget::DiskBudget;
 use crate::fetch::error::FetchError;
-use crate::fetch::format::StreamCompression;
 use crate::layer_entry::{LayerEntry, normalize_path};
+use crate::magic::StreamCompression;
 
 /// Maximum size of a layer, including holes in sparse files. Holes use no disk space, but unpacking
 /// them takes time.
@@ -81,7 +81,7 @@ impl LayerUnpacker<'_> {
             self.unpack_entry(&entry, &mut tar)?;
         }
         let hash = tar.finish().map_err(corrupt)?.hash.finish();
-        let found: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
+        let found = base16ct::lower::encode_string(hash.as_ref());
         if found != diff_id.hex() {
             return Err(FetchError::DigestMismatch {
                 found,

@@ -99,9 +99,7 @@ pub fn has_admitted_submission(job: &Job, annotations: &BTreeMap<String, String>
 }
 
 fn digest(text: &str) -> String {
-    let bytes = Sha256::digest(text.as_bytes());
-    let pairs = Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-    pairs.concat()
+    base16ct::lower::encode_string(&Sha256::digest(text))
 }
 
 /// Rejects what a PriorityClass or a RuntimeClass sets, and only a Pod can have.

@@ -35,10 +35,7 @@ struct RootKey {
 impl RootKey {
     fn new(secret: &[u8]) -> Self {
         let hash = digest::digest(&digest::SHA256, &[PURPOSE, secret].concat());
-        let name = hash.as_ref()[..8]
-            .iter()
-            .map(|b| format!("{b:02x}"))
-            .collect();
+        let name = base16ct::lower::encode_string(&hash.as_ref()[..8]);
         let key = DataKey::new(0, secret);
         Self { name, key }
     }

@@ -124,8 +124,7 @@ impl DownloadSink {
     pub(crate) async fn finish(mut self, digest: Option<&str>) -> Result<File, FetchError> {
         let flushed = self.file.flush().await;
         flushed.map_err(FetchError::disk("write it"))?;
-        let found = self.hash.finish();
-        let found: String = found.as_ref().iter().map(|b| format!("{b:02x}")).collect();
+        let found = base16ct::lower::encode_string(self.hash.finish().as_ref());
         match digest {
             Some(wanted) if wanted != found => Err(FetchError::DigestMismatch {
                 found,
