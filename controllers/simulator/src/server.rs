@@ -69,7 +69,7 @@ impl ServerModel {
     ) -> Result<(), WriteRejection> {
         self.write(|server| {
             let mut object = server.require(resource, key)?;
-            merge_patch(&mut object, patch);
+            json_patch::merge(&mut object, patch);
             server.store(resource, key, object)
         })
     }
@@ -151,7 +151,7 @@ impl ServerModel {
                 if subresource == Some(MEMBER_SUBRESOURCE) {
                     clear_member_spec(&mut object);
                 }
-                merge_patch(&mut object, body);
+                json_patch::merge(&mut object, body);
                 self.store(resource, &key, object)?;
             }
             (TransactionVerb::Delete, _) => {
@@ -240,7 +240,7 @@ impl ServerModel {
                     "creationTimestamp": txn::format_time(self.now_ms),
                 }),
             };
-            merge_patch(metadata, &identity);
+            json_patch::merge(metadata, &identity);
         }
         metadata["resourceVersion"] = revision.to_string().into();
         let undo = self.objects.record(resource, key, object, is_removal)?;
@@ -284,25 +284,4 @@ pub fn rejection(code: u16, message: &str) -> WriteRejection {
 /// Returns the rejection of an invalid object.
 pub fn invalid(error: impl Display) -> WriteRejection {
     rejection(422, &error.to_string())
-}
-
-/// Applies a JSON merge patch (RFC 7396).
-fn merge_patch(into: &mut Value, patch: &Value) {
-    let Value::Object(changes) = patch else {
-        *into = patch.clone();
-        return;
-    };
-    if !into.is_object() {
-        *into = json!({});
-    }
-    let Some(fields) = into.as_object_mut() else {
-        return;
-    };
-    for (name, value) in changes {
-        if value.is_null() {
-            fields.remove(name);
-        } else {
-            merge_patch(fields.entry(name).or_insert(Value::Null), value);
-        }
-    }
 }

@@ -10,7 +10,7 @@ use stoa_manifests::lifecycle::{self, TaskState};
 use stoa_manifests::ports::{self, TaskAllocation};
 use stoa_manifests::resources::Ranges;
 
-use super::{ServerModel, invalid, merge_patch, rejection};
+use super::{ServerModel, invalid, rejection};
 
 /// Where a task is placed.
 #[derive(Debug, Deserialize)]
@@ -60,7 +60,7 @@ impl ServerModel {
             json!({ "choice": null, "waiting": null }),
             json!({ "choice": request.choice }),
         ] {
-            merge_patch(&mut object, &json!({ "status": patch }));
+            json_patch::merge(&mut object, &json!({ "status": patch }));
         }
         self.store("tasks", key, object)
     }
@@ -97,7 +97,7 @@ impl ServerModel {
             "metadata": { "finalizers": finalizers },
             "spec": { "agent": binding.agent, "pool": binding.pool, "reservation": binding.reservation },
         });
-        merge_patch(&mut object, &placement);
+        json_patch::merge(&mut object, &placement);
         object["status"] =
             json!({ "state": TaskState::Staging, "attempt": status.attempt, "process": process });
         self.store("tasks", key, object)?;

@@ -188,7 +188,7 @@ impl FakeApiServer {
             (TransactionVerb::Patch, _) => {
                 let mut object = self.read(resource, &key)?;
                 check_preconditions(&object, &body["metadata"])?;
-                merge_patch(&mut object, body);
+                json_patch::merge(&mut object, body);
                 self.store(resource, &key, object)
             }
             (TransactionVerb::Delete, _) => {
@@ -397,22 +397,4 @@ fn check_preconditions(object: &Value, preconditions: &Value) -> Result<(), Writ
         }
     }
     Ok(())
-}
-
-/// A merge patch (RFC 7396).
-fn merge_patch(into: &mut Value, patch: &Value) {
-    let Value::Object(changes) = patch else {
-        *into = patch.clone();
-        return;
-    };
-    if !into.is_object() {
-        *into = json!({});
-    }
-    for (name, change) in changes {
-        if !change.is_null() {
-            merge_patch(&mut into[name.as_str()], change);
-        } else if let Some(fields) = into.as_object_mut() {
-            fields.remove(name);
-        }
-    }
 }
