@@ -38,6 +38,8 @@ pub struct FailureStatus {
     pub is_dynamic_admission: bool,
     /// True if it was a webhook, which denied the request or could not be called.
     pub is_from_webhook: bool,
+    /// If a continue token has expired: one that continues the list in the latest state.
+    pub continue_token: Option<String>,
 }
 
 impl FailureStatus {
@@ -62,6 +64,7 @@ impl FailureStatus {
             is_dynamic_admission: codec::from_value(&status)
                 .is_ok_and(|it| is_dynamic_admission(&it)),
             is_from_webhook: codec::from_value(&status).is_ok_and(|it| is_from_webhook(&it)),
+            continue_token: text(&status["metadata"]["continue"]),
         }
     }
 }
@@ -83,6 +86,7 @@ impl From<kube::core::Status> for FailureStatus {
             causes: causes.into(),
             is_dynamic_admission,
             is_from_webhook,
+            continue_token: status.metadata.and_then(|list| list.continue_),
         }
     }
 }
@@ -233,8 +237,7 @@ mod tests {
             message: "no".into(),
             fields: vec!["guards[1]".into(), "operations[0].spec".into()],
             causes: failure.causes.clone(),
-            is_dynamic_admission: false,
-            is_from_webhook: false,
+            ..FailureStatus::default()
         };
         assert_eq!(failure.causes[1].reason, "x");
         assert_eq!(failure, expected);

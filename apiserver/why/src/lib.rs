@@ -18,6 +18,8 @@
 
 pub mod url;
 
+pub mod pages;
+
 mod outline;
 
 pub use stoa_health::{UnmetDependency, workload};

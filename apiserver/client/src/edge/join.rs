@@ -42,7 +42,7 @@ pub enum JoinError {
         /// The server's address.
         server: String,
         /// The server's error response.
-        failure: FailureStatus,
+        failure: Box<FailureStatus>,
     },
     /// The server did not respond properly. Another server or a retry may succeed.
     #[error("{server}: {message}")]
@@ -57,7 +57,7 @@ pub enum JoinError {
 impl JoinError {
     /// Returns true if another server or a retry may succeed.
     #[must_use]
-    pub const fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Rejected { failure, .. } => is_busy(failure),
@@ -114,7 +114,7 @@ pub async fn join(
     }
     Err(JoinError::Rejected {
         server: server.to_owned(),
-        failure: FailureStatus::from_response(code, &body),
+        failure: Box::new(FailureStatus::from_response(code, &body)),
     })
 }
 

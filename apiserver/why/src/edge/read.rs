@@ -2,18 +2,16 @@
 
 use http::{Request, Response};
 use http_body_util::BodyExt;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::client::Body;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use stoa_client::edge::exchange;
 use stoa_client::{ApiRequestError, FailureStatus};
 use stoa_manifests::codec;
 use stoa_manifests::kinds::API_VERSION;
 
-use crate::url::{path_segment, with_query};
+use crate::pages::{PageCursor, RawPage};
+use crate::url::path_segment;
 
 /// Objects per request of a long list.
 const PAGE_SIZE: &str = "1000";
@@ -78,7 +76,7 @@ pub(super) async fn find<K: DeserializeOwned>(
 /// Returns the items of a list. Skips those that fail to decode, such as objects from a newer
 /// release.
 pub(super) async fn list<K: DeserializeOwned>(client: &Client, path: &str) -> ReadResult<Vec<K>> {
-    Ok(get::<UndecodedList>(client, path).await?.decode().collect())
+    Ok(get::<RawPage>(client, path).await?.decode().collect())
 }
 
 /// Passes each item of a list to `visit`, with one page in memory at a time.
@@ -102,11 +100,12 @@ pub(super) async fn for_some<K: DeserializeOwned>(
     left: &mut usize,
     mut visit: impl FnMut(K),
 ) -> ReadResult<bool> {
-    let visit_page = |page: &UndecodedList| {
+    let visit_page = |page: &RawPage| {
         page.decode().for_each(&mut visit);
-        page.items.len()
+        page.texts().count()
     };
-    for_pages(client, path, &[], PAGE_SIZE, left, visit_page).await
+    let cursor = PageCursor::new(path, PAGE_SIZE, &[]);
+    for_pages(client, cursor, left, visit_page).await
 }
 
 /// Like [`for_some`], but passes each item's JSON, and counts bytes. `first_page` has further
@@ -118,59 +117,31 @@ pub(super) async fn for_each_text(
     bytes_left: &mut usize,
     mut visit: impl FnMut(&str),
 ) -> ReadResult<bool> {
-    let visit_page = |page: &UndecodedList| {
-        page.items.iter().for_each(|item| visit(item.get()));
-        page.items.iter().map(|item| item.get().len()).sum()
+    let visit_page = |page: &RawPage| {
+        page.texts().for_each(&mut visit);
+        page.texts().map(str::len).sum()
     };
-    for_pages(
-        client,
-        path,
-        first_page,
-        SMALL_PAGE_SIZE,
-        bytes_left,
-        visit_page,
-    )
-    .await
+    let cursor = PageCursor::new(path, SMALL_PAGE_SIZE, first_page);
+    for_pages(client, cursor, bytes_left, visit_page).await
 }
 
 /// `visit` returns what its page takes from `left`.
 async fn for_pages(
     client: &Client,
-    path: &str,
-    first_page: &[(&str, &str)],
-    page_size: &str,
+    mut cursor: PageCursor,
     left: &mut usize,
-    mut visit: impl FnMut(&UndecodedList) -> usize,
+    mut visit: impl FnMut(&RawPage) -> usize,
 ) -> ReadResult<bool> {
-    let mut next = Some(String::new());
-    while let Some(token) = next {
+    while let Some(path) = cursor.next_path() {
         if *left == 0 {
             return Ok(false);
         }
-        let mut query = vec![("limit", page_size), ("continue", &token)];
-        if token.is_empty() {
-            query.extend_from_slice(first_page);
+        let response = get(client, path).await;
+        if let Some(page) = cursor.advance(response)? {
+            *left = left.saturating_sub(visit(&page));
         }
-        let page: UndecodedList = get(client, &with_query(path, &query)).await?;
-        *left = left.saturating_sub(visit(&page));
-        next = page.metadata.continue_.filter(|token| !token.is_empty());
     }
     Ok(true)
-}
-
-#[derive(Deserialize)]
-struct UndecodedList {
-    #[serde(default)]
-    metadata: ListMeta,
-    items: Vec<Box<RawValue>>,
-}
-
-impl UndecodedList {
-    fn decode<K: DeserializeOwned>(&self) -> impl Iterator<Item = K> {
-        self.items
-            .iter()
-            .filter_map(|item| codec::from_str(item.get()).ok())
-    }
 }
 
 /// Returns the text that arrives before the response ends, breaks or exceeds [`TEXT_BYTES_MAX`].
