@@ -9,8 +9,10 @@ use std::ops::ControlFlow;
 
 use serde_json::Value;
 
+mod lazy_list;
 mod template;
 
+pub use lazy_list::LazyList;
 pub use template::JsonPathTemplate;
 
 /// An index or a slice reaches outside its list.

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{IndexOutOfBounds, JsonPathExpr, find_top_level, unquote, unquoted_text};
+use super::{IndexOutOfBounds, JsonPathExpr, LazyList, find_top_level, unquote, unquoted_text};
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +63,30 @@ impl JsonPathTemplate {
         let mut out = String::new();
         render(&self.0, value, &mut out);
         out
+    }
+
+    /// Like [`Self::check_bounds`] and then [`Self::render`], for a List.
+    ///
+    /// # Errors
+    /// Returns an index that is outside an existing list.
+    pub fn render_list(&self, list: LazyList<'_>) -> Result<String, IndexOutOfBounds> {
+        let mut out = String::new();
+        for part in &self.0 {
+            let mut separator = "";
+            match part {
+                JsonPathTemplatePart::Text(text) => out.push_str(text),
+                JsonPathTemplatePart::Path(path) => list.visit(path, |found| {
+                    out.push_str(std::mem::replace(&mut separator, " "));
+                    out.push_str(&unquoted_text(found));
+                    Ok(())
+                })?,
+                JsonPathTemplatePart::Range(path, repeated) => list.visit(path, |found| {
+                    render(repeated, found, &mut out);
+                    check_bounds(repeated, found)
+                })?,
+            }
+        }
+        Ok(out)
     }
 
     /// Returns true if the template has paths, and none can reach the `items` of a List.
