@@ -45,10 +45,7 @@ pub(crate) use single::MERGE_PATCH;
 
 /// Number of objects in one step of a file that needs several. That many tasks of a few kilobytes fit
 /// in one request.
-const BATCH_MAX: usize = 128;
-
-/// Maximum concurrent reads and dry runs.
-const CONCURRENCY: usize = 16;
+pub(crate) const BATCH_MAX: usize = 128;
 
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 

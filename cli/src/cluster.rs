@@ -2,6 +2,7 @@
 
 mod credential;
 mod foreign;
+mod pages;
 mod retry_after;
 
 use std::time::Duration;
@@ -28,6 +29,14 @@ use crate::{ambient, output};
 /// Accept header for a server-side table, falling back to plain JSON.
 pub(crate) const ACCEPT_TABLE: &str =
     "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+
+/// Accept header for a list of only the objects' metadata, falling back to plain JSON.
+pub(crate) const ACCEPT_METADATA: &str =
+    "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json";
+
+/// The requests that a command has open at once, each on a connection of its own. 300 objects then take
+/// five round trips, and their writes share commits.
+pub(crate) const REQUESTS_MAX: usize = 64;
 
 /// Media type of plain objects.
 pub(crate) const JSON: &str = "application/json";
@@ -228,17 +237,30 @@ impl ClusterConnection {
     pub(crate) async fn send(&self, request: CliRequest) -> Result<CliResponse, ApiRequestError> {
         let response = self.open(request).await?;
         let warnings = warnings(&response);
-        let body = async {
-            let body = exchange::read_body(response).await;
-            body.map_err(|error| kube::Error::Service(Box::new(AbortedResponse(error))))
-        };
-        let bytes = within(self.request_timeout, body).await?;
+        let bytes = self.read_body(response).await?;
         let value = match codec::from_slice(&bytes) {
             Ok(value) => value,
             Err(_) if bytes.is_empty() => Value::Null,
             Err(_) => Value::String(String::from_utf8_lossy(&bytes).into_owned()),
         };
         Ok(CliResponse { value, warnings })
+    }
+
+    /// Like [`Self::send`], but decodes the response without a JSON tree.
+    pub(crate) async fn send_for<T: DeserializeOwned>(
+        &self,
+        request: CliRequest,
+    ) -> Result<T, ApiRequestError> {
+        let bytes = self.read_body(self.open(request).await?).await?;
+        Ok(codec::from_slice(&bytes).map_err(kube::Error::SerdeError)?)
+    }
+
+    async fn read_body(&self, response: Response<Body>) -> Result<Bytes, ApiRequestError> {
+        let body = async {
+            let body = exchange::read_body(response).await;
+            body.map_err(|error| kube::Error::Service(Box::new(AbortedResponse(error))))
+        };
+        Ok(within(self.request_timeout, body).await?)
     }
 
     /// Sends a request and returns the response body, or a user-facing error.

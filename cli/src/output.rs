@@ -8,6 +8,8 @@ pub(crate) mod go_template;
 
 pub(crate) mod grid;
 
+pub(crate) mod list_writer;
+
 mod private;
 
 pub(crate) mod table;
@@ -34,7 +36,10 @@ pub(crate) fn credential_line(text: &str) -> CliResult {
 
 /// Prints each item as exactly one line: a newline in it is escaped too.
 pub(crate) fn lines(items: &[String]) -> CliResult {
-    items.iter().try_for_each(|item| line(&escape_line(item)))
+    let ended = items
+        .iter()
+        .flat_map(|item| [escape_line(item), "\n".into()]);
+    raw(String::from_iter(ended).as_bytes())
 }
 
 /// Prints warnings on standard error.

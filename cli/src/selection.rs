@@ -2,9 +2,13 @@
 //!
 //! Empty and contradictory arguments are refused before the first request, so that none is dropped.
 
+mod overlap;
+
+use serde_json::Value;
 use stoa_objects::selector::label;
 
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+pub(crate) use self::overlap::{WriteOrder, overlapped, read_all, run_all, write_all};
+use crate::cluster::{ACCEPT_METADATA, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
 use crate::header::ObjectIdentity;
@@ -169,11 +173,14 @@ impl<'a> SelectionArgs<'a> {
             return Ok(vec![name.clone()]);
         }
         let path = self.with_selectors(&target.kind.collection_path(Some(&target.namespace)));
-        let list = cluster.fetch(CliRequest::get(path)).await?;
-        let items = list["items"].as_array().into_iter().flatten();
-        items
-            .map(|item| TargetName::new(ObjectIdentity::of(item).name))
-            .collect()
+        let mut pages = cluster.pages(&path, ACCEPT_METADATA);
+        let mut names = Vec::new();
+        while let Some(page) = pages.next().await.map_err(|e| cluster.to_cli_error(e))? {
+            for item in page.decode::<Value>() {
+                names.push(TargetName::new(ObjectIdentity::of(&item).name)?);
+            }
+        }
+        Ok(names)
     }
 
     fn check(self) -> CliResult<SelectionForm<'a>> {
@@ -251,14 +258,14 @@ impl Selected<TargetObject> {
     /// empty selection is no error.
     pub(crate) async fn for_each(
         mut self,
-        mut action: impl AsyncFnMut(&ClusterConnection, &TargetObject) -> CliResult,
+        action: impl AsyncFn(&ClusterConnection, &TargetObject) -> CliResult,
     ) -> CliResult {
         if self.targets.is_empty() && self.failure.result().is_ok() {
             report_no_match();
         }
-        for target in &self.targets {
-            self.failure.check(action(&self.cluster, target).await);
-        }
+        let actions = self.targets.iter();
+        let actions = actions.map(|one| (write_order(one), action(&self.cluster, one)));
+        write_all(actions, &mut self.failure).await;
         self.failure.result()
     }
 
@@ -270,6 +277,26 @@ impl Selected<TargetObject> {
         self.failure.result()?;
         Err(CliError::new("no object matches").with_code(CliExitCode::NotFound))
     }
+}
+
+/// Returns the order of a write to an object.
+pub(crate) fn write_order(target: &TargetObject) -> WriteOrder<'_> {
+    WriteOrder::of(&target.kind, target.path())
+}
+
+/// Returns the order of a write of this manifest.
+pub(crate) fn manifest_order<'a>(
+    cluster: &ClusterConnection,
+    kinds: &'a Kinds,
+    given: &ManifestObject,
+) -> WriteOrder<'a> {
+    let Some(kind) = kinds.for_object(&given.object) else {
+        return WriteOrder::ALONE;
+    };
+    // Without a name of its own, it is no other manifest's object.
+    let target = TargetObject::from_manifest(cluster, kinds, given);
+    let object = target.map_or_else(|_| given.location.clone(), |target| target.path());
+    WriteOrder::of(kind, object)
 }
 
 /// Reports that a command succeeds without any object, so that a mistyped label is noticed.

@@ -4,13 +4,22 @@
 //! could clear the reader's screen or hide lines, so text for people is escaped. That also applies
 //! to a pipe or a file, which often ends on a terminal too.
 
+mod held;
+
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
+
+pub(crate) use self::held::HeldOutput;
+use self::held::HeldTarget;
+
+/// Whether standard output already has a YAML document, so that the next needs a separator.
+static HAS_YAML: AtomicBool = AtomicBool::new(false);
 
 /// An output stream of this process.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +36,9 @@ impl StdStream {
 
     /// Writes bytes unchanged: output for programs, a task's streams, or our own cursor movements.
     pub(crate) fn write_raw(self, bytes: &[u8]) -> io::Result<()> {
+        if held::hold(HeldTarget::Stream(self), bytes) {
+            return Ok(());
+        }
         match self {
             Self::Stdout => {
                 let mut stdout = io::stdout().lock();
@@ -45,6 +57,17 @@ impl StdStream {
         };
         is_terminal && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
     }
+}
+
+/// Writes a YAML document to standard output, after a separator unless it is the first.
+pub(crate) fn write_yaml_document(text: &[u8]) -> io::Result<()> {
+    if held::hold(HeldTarget::YamlDocument, text) {
+        return Ok(());
+    }
+    if HAS_YAML.swap(true, Ordering::Relaxed) {
+        StdStream::Stdout.write_raw(b"---\n")?;
+    }
+    StdStream::Stdout.write_raw(text)
 }
 
 /// Returns whatever is behind standard output, to read or change its mode.

@@ -14,10 +14,10 @@ use stoa_manifests::kinds::GROUP;
 use stoa_manifests::{codec, schema};
 
 use super::{
-    ApplyAction, BATCH_MAX, CONCURRENCY, Options, PreparedObject, RBAC_GROUP, managed_fields,
-    prepare, single, transaction,
+    ApplyAction, BATCH_MAX, Options, PreparedObject, RBAC_GROUP, managed_fields, prepare, single,
+    transaction,
 };
-use crate::cluster::ClusterConnection;
+use crate::cluster::{ClusterConnection, REQUESTS_MAX};
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, object_meta};
 use crate::kinds::Kinds;
@@ -147,7 +147,7 @@ async fn dry_run_batch(
     }
     let runs =
         futures::stream::iter(batch).map(|(ready, stage)| dry_run(cluster, ready, stage, options));
-    runs.buffered(CONCURRENCY).collect().await
+    runs.buffered(REQUESTS_MAX).collect().await
 }
 
 async fn dry_run(

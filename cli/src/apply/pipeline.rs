@@ -12,8 +12,8 @@ use stoa_manifests::kinds::{API_VERSION, Task, TaskGroup};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::workload::AFTER_EACH_ANNOTATION;
 
-use super::{Applied, ApplyAction, CONCURRENCY, dependencies, prepare, single};
-use crate::cluster::ClusterConnection;
+use super::{Applied, ApplyAction, dependencies, prepare, single};
+use crate::cluster::{ClusterConnection, REQUESTS_MAX};
 use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::source::ManifestObject;
@@ -52,7 +52,7 @@ pub(super) async fn parents_first(
 }
 
 async fn any_exists(cluster: &ClusterConnection, kinds: &Kinds, steps: &[&ManifestObject]) -> bool {
-    for chunk in steps.chunks(CONCURRENCY) {
+    for chunk in steps.chunks(REQUESTS_MAX) {
         let reads: Vec<_> = chunk
             .iter()
             .map(|it| may_exist(cluster, kinds, it))

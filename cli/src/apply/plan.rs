@@ -8,8 +8,8 @@ use stoa_manifests::kinds::GROUP;
 use stoa_objects::registry::builtin::admission;
 use stoa_objects::strategic::three_way;
 
-use super::{Applied, CONCURRENCY, Options, PreparedObject, managed_fields, single};
-use crate::cluster::ClusterConnection;
+use super::{Applied, Options, PreparedObject, managed_fields, single};
+use crate::cluster::{ClusterConnection, REQUESTS_MAX};
 use crate::exit::{CliError, CliResult};
 use crate::header::object_meta;
 
@@ -76,7 +76,7 @@ impl<'a> ApplyPlan<'a> {
     ) -> Result<Self, PlanFailure<'a>> {
         let mut reads = futures::stream::iter(0..objects.len())
             .map(|n| read_unless_new(cluster, &objects[n], assumes_new_tasks))
-            .buffered(CONCURRENCY);
+            .buffered(REQUESTS_MAX);
         let mut plan = Self(Vec::new());
         for prepared in objects {
             let live = match reads.next().await.unwrap_or(Ok(None)) {

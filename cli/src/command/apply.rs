@@ -21,6 +21,7 @@ use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output::{self, OutputFormat};
 use crate::progress::{ProgressDisplay, ProgressTarget, TrackedKey};
+use crate::selection::read_all;
 use crate::source::{
     FieldValidationArg, LoadedManifests, ManifestFlags, ManifestObject, require_objects,
 };
@@ -111,7 +112,11 @@ impl DryRun {
 /// Runs `apply`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.clone().or(outer);
-    let loaded = args.manifests.load(args.validate)?;
+    let loaded = if args.atomic {
+        args.manifests.load_for_transaction(args.validate)?
+    } else {
+        args.manifests.load(args.validate)?
+    };
     let bad = check_manifests(&loaded, args.continue_on_error)?;
     if args.dry_run == DryRun::Client {
         print_client_dry_run(&loaded.objects, args.output.as_ref())?;
@@ -222,7 +227,7 @@ async fn wait_for_applied(
     condition: &str,
     deadline: Instant,
 ) -> CliResult {
-    for applied in applied {
+    let waits = applied.iter().map(async |applied| {
         let goal = match condition {
             "" if applied.kind.kind == "PersistentVolumeClaim" => {
                 claim_condition(cluster, &applied.object).await
@@ -237,7 +242,9 @@ async fn wait_for_applied(
             let goal: wait::WaitGoal = goal.parse().map_err(CliError::usage)?;
             wait::until(cluster, &applied.target()?, &goal, deadline).await?;
         }
-    }
+        Ok(())
+    });
+    read_all(waits).await?;
     if condition.is_empty() {
         wait_for_tasks(cluster, applied, deadline).await
     } else {

@@ -19,6 +19,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
 use crate::final_state::task_result;
 use crate::output;
+use crate::selection::{WriteOrder, run_all, write_all};
 use crate::wait::WaitTimeout;
 
 /// Most work stops within a few of these. The interval then doubles, up to the next constant.
@@ -49,20 +50,25 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let mut failure = PartialFailure::default();
-    let mut stopping = Vec::new();
-    for name in &args.names {
-        let requested = request(&cluster, name).await;
-        failure.check(requested.map(|target| stopping.extend(target)));
-    }
+    let requests = args.names.iter().map(|name| {
+        // The indexes of an array are fields of one object.
+        let (work, _) = name.split_once('_').unwrap_or((name, ""));
+        (
+            WriteOrder::independent(work.to_owned()),
+            request(&cluster, name),
+        )
+    });
+    let stopping = write_all(requests, &mut failure).await;
 
     let deadline = args.timeout.zero_as_unlimited().deadline();
-    for target in stopping {
+    let waits = stopping.iter().flatten().map(async |target| {
         if args.wait {
-            failure.check(wait_for_end(&cluster, &target, deadline).await);
+            wait_for_end(&cluster, target, deadline).await
         } else {
-            output::line(&format!("{target} is being cancelled"))?;
+            output::line(&format!("{target} is being cancelled"))
         }
-    }
+    });
+    run_all(waits, &mut failure).await;
     failure.result()
 }
 

@@ -8,10 +8,11 @@ use crate::ambient::now;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
+use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::kinds::Kinds;
 use crate::name::TargetName;
 use crate::output;
+use crate::selection::{read_all, write_all, write_order};
 use crate::target::{TargetObject, split_kind_and_name};
 
 /// The spellings of Agent, and of Node, which is a view of it.
@@ -42,26 +43,26 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
     let done = if cordoned { "cordoned" } else { "uncordoned" };
-    for (agent, spec) in read_agents(&cluster, &args.agents).await? {
+    let change = async |agent: &TargetObject, spec: &AgentSpec| {
+        let label = agent.label();
         if !args.gpus.is_empty() {
-            set_gpus(&cluster, &agent, &args.gpus, cordoned).await?;
-            output::line(&format!(
-                "{} of {} {done}",
-                args.gpus.join(", "),
-                agent.label()
-            ))?;
-            continue;
+            set_gpus(&cluster, agent, &args.gpus, cordoned).await?;
+            return output::line(&format!("{} of {label} {done}", args.gpus.join(", ")));
         }
-        let Some(patch) = cordon_patch(&spec, cordoned, now()) else {
-            output::line(&format!("{} already {done}", agent.label()))?;
-            continue;
+        let Some(patch) = cordon_patch(spec, cordoned, now()) else {
+            return output::line(&format!("{label} already {done}"));
         };
-        cluster
-            .write(CliRequest::patch(agent.path(), MERGE_PATCH, &patch))
-            .await?;
-        output::line(&format!("{} {done}", agent.label()))?;
-    }
-    Ok(())
+        let request = CliRequest::patch(agent.path(), MERGE_PATCH, &patch);
+        cluster.write(request).await?;
+        output::line(&format!("{label} {done}"))
+    };
+
+    let agents = read_agents(&cluster, &args.agents).await?;
+    let mut failure = PartialFailure::default();
+    let writes = agents.iter();
+    let writes = writes.map(|(agent, spec)| (write_order(agent), change(agent, spec)));
+    write_all(writes, &mut failure).await;
+    failure.result()
 }
 
 /// Disables or enables GPUs of one agent.
@@ -105,8 +106,7 @@ pub(super) async fn read_agents(
     let names = words.iter().map(|word| agent_name(word));
     let names = names.collect::<CliResult<Vec<_>>>()?;
     let kinds = Kinds::built_in();
-    let mut agents = Vec::new();
-    for name in names {
+    let reads = names.into_iter().map(async |name| {
         let target = TargetObject {
             kind: kinds.resolve("agents.stoa.dev")?.clone(),
             namespace: String::new(),
@@ -114,9 +114,9 @@ pub(super) async fn read_agents(
         };
         let object = cluster.fetch(CliRequest::get(target.path())).await?;
         let spec: Option<AgentSpec> = decode(&object["spec"])?;
-        agents.push((target, spec.unwrap_or_default()));
-    }
-    Ok(agents)
+        Ok((target, spec.unwrap_or_default()))
+    });
+    read_all(reads).await
 }
 
 /// Returns the NAME of `agent/NAME`, `node/NAME` or `NAME`.

@@ -4,21 +4,22 @@ mod data;
 
 mod env_file;
 
+mod manifests;
+
 mod tenant;
 
 mod workload;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::manifests::ManifestCreator;
 use super::apply::DryRun;
 use super::write::{WriteFlags, share_connection_flag};
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::exit::{CliError, CliResult};
 use crate::header::clear_resource_version;
 use crate::kinds::Kinds;
 use crate::source::{FieldValidationArg, ManifestFlags, require_objects};
-use crate::target::collection_of;
 
 /// Flags of `create`.
 #[derive(Debug, clap::Args)]
@@ -84,33 +85,22 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 async fn create_from_manifests(args: &Args, connect: &ConnectionFlags) -> CliResult {
-    let manifests = args.manifests.load_valid(args.validate)?;
+    let mut manifests = args.manifests.load_valid(args.validate)?;
     require_objects(&manifests)?;
     if args.write.dry_run == DryRun::Client {
         let mut objects = manifests.iter();
         return objects.try_for_each(|given| args.write.print(&given.object, "created"));
     }
-    let cluster = connect.cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    let mut failure = PartialFailure::default();
-    for given in manifests {
-        let created = create_object(&cluster, &kinds, args, given.object).await;
-        failure.check(created.map_err(|e| e.at(&given.location)));
+    for given in &mut manifests {
+        clear_resource_version(&mut given.object);
     }
-    failure.result()
-}
 
-async fn create_object(
-    cluster: &ClusterConnection,
-    kinds: &Kinds,
-    args: &Args,
-    mut object: Value,
-) -> CliResult {
-    let (kind, namespace) = collection_of(cluster, kinds, &object)?;
-    let path = kind.collection_path(Some(&namespace));
-    let path = args.write.with_params(&path, "stoa-create");
-    let path = with_query(&path, &[("fieldValidation", args.validate.as_str())]);
-    clear_resource_version(&mut object);
-    let created = cluster.write(CliRequest::post(path, &object)).await?;
-    args.write.print(&created, "created")
+    let cluster = connect.cluster().await?;
+    let creator = ManifestCreator {
+        cluster: &cluster,
+        kinds: &Kinds::discover(&cluster).await?,
+        write: &args.write,
+        validation: args.validate,
+    };
+    creator.create_all(&manifests).await
 }

@@ -11,7 +11,7 @@ use stoa_controllers::model::{CachedTask, ResourceType};
 use stoa_controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 
 use crate::ambient;
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, Grid};
@@ -43,17 +43,16 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         offer_timeout_ms: 0,
     });
     for resource_type in RESOURCE_TYPES.iter() {
-        let items = list(&cluster, resource_type).await?;
-        let seen = items
-            .iter()
-            .map(|item| ListWatchEvent::Item(Box::new(item)));
-        let seen = std::iter::once(ListWatchEvent::Reset).chain(seen);
-        for one in seen.chain([ListWatchEvent::Synced(0)]) {
+        let mut handle = |event: ListWatchEvent<&Value>| {
             // Skip objects that fail to decode, such as those from a newer release.
-            if let Some(Ok(watched)) = WatchedEvent::read(&resource_type.plural, one) {
+            if let Some(Ok(watched)) = WatchedEvent::read(&resource_type.plural, event) {
                 core.handle(Event::Watched(watched), now_ms);
             }
-        }
+        };
+        handle(ListWatchEvent::Reset);
+        let visit = |item: Value| handle(ListWatchEvent::Item(Box::new(&item)));
+        list(&cluster, resource_type, visit).await?;
+        handle(ListWatchEvent::Synced(0));
     }
     let ledger = core.allocator.ledger();
     let shares = core.allocator.shares();
@@ -62,15 +61,19 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     output::line(&format_plans(&plans))
 }
 
-/// Lists all objects of a kind that affects free capacity. Returns nothing for other kinds.
-async fn list(cluster: &ClusterConnection, resource_type: &ResourceType) -> CliResult<Vec<Value>> {
+/// Visits all objects of a kind that affects free capacity, and none of other kinds.
+async fn list(
+    cluster: &ClusterConnection,
+    resource_type: &ResourceType,
+    visit: impl FnMut(Value),
+) -> CliResult {
     let plural = resource_type.plural.as_str();
     // Ignore offers: offered resources may be returned, and only the leader knows which offers are
     // valid.
     let is_irrelevant =
         ["csidrivers", "csistoragecapacities", "leases", "namespaces"].contains(&plural);
     if is_irrelevant || plural == "offers" {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let root = if resource_type.api_version.contains('/') {
         "apis"
@@ -81,16 +84,9 @@ async fn list(cluster: &ClusterConnection, resource_type: &ResourceType) -> CliR
     // A role may lack these kinds. Without them, no task with a volume is moved.
     let is_optional =
         plural.contains("volume") || resource_type.api_version.starts_with("storage.");
-    let mut list = match cluster.send(CliRequest::get(path)).await {
-        Ok(response) => response.value,
-        Err(error) if is_optional && error.code() == Some(403) => return Ok(Vec::new()),
-        Err(error) => return Err(cluster.to_cli_error(error)),
-    };
-    match list.get_mut("items").map(Value::take) {
-        Some(Value::Array(items)) => Ok(items),
-        _no_list => Err(CliError::new(format!(
-            "the server did not return a list of {plural}"
-        ))),
+    match cluster.for_each_item(&path, visit).await {
+        Err(error) if is_optional && error.code() == Some(403) => Ok(()),
+        listed => listed.map_err(|error| cluster.to_cli_error(error)),
     }
 }
 

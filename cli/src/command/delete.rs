@@ -3,15 +3,18 @@
 mod bare_names;
 
 use clap::ValueEnum;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::apply::DryRun;
 use super::work;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::header::ObjectHeader;
 use crate::output;
-use crate::selection::{Selected, SelectionArgs, report_no_match};
+use crate::selection::{
+    Selected, SelectionArgs, read_all, report_no_match, write_all, write_order,
+};
 use crate::source::ManifestFlags;
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
@@ -81,6 +84,14 @@ impl Cascade {
     }
 }
 
+/// The result of a deletion.
+enum Deletion {
+    Missing,
+    Done,
+    /// The object with this UID may still exist.
+    Started(Option<String>),
+}
+
 /// Runs `delete`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if args.force && args.grace_period.is_some_and(|seconds| seconds > 0) {
@@ -88,11 +99,6 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             "--force needs a --grace-period of 0, or none",
         ));
     }
-    let verb = if args.force {
-        "force deleted"
-    } else {
-        "deleted"
-    };
     let Some(mut selected) = Box::pin(select(&args, outer)).await? else {
         return Ok(());
     };
@@ -112,43 +118,57 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         // Delete an object before those that it depends on.
         selected.targets.reverse();
     }
-    // A listed object may have gone with its owner by the time of its turn.
-    let may_be_missing = args.ignore_not_found || args.all || args.selector.is_some();
-    let cluster = selected.cluster.clone();
-    let has_targets = !selected.targets.is_empty();
-    let mut deleted = Vec::new();
-    let outcome = selected.for_each(async |cluster, one| {
-        let name = &*one.name;
-        match delete(cluster, one, &args).await? {
-            Some(uid) => {
-                deleted.push((one.clone(), uid));
-                let suffix = args.dry_run.suffix();
-                output::line(&format!("{} {name:?} {verb}{suffix}", one.kind.label()))
-            }
-            None if may_be_missing => Ok(()),
-            None => {
-                let text = format!("{} {name:?} does not exist", one.kind.plural);
-                let error = CliError::new(text).with_code(CliExitCode::NotFound);
-                Err(match work::split_indexes(name) {
-                    Ok((array, Some(_))) if one.kind.kind == "Job" => {
-                        error.hint(bare_names::index_hint(array, name))
-                    }
-                    Ok(_) | Err(_) => error,
-                })
-            }
-        }
-    });
-    let outcome = outcome.await;
-    if has_targets && deleted.is_empty() && outcome.is_ok() {
+
+    let cluster = &selected.cluster;
+    let writes = selected.targets.iter();
+    let writes = writes.map(|one| (write_order(one), delete_and_report(cluster, one, &args)));
+    let mut deleted = write_all(writes, &mut selected.failure).await;
+    deleted.retain(|(_, deletion)| !matches!(deletion, Deletion::Missing));
+    let outcome = selected.failure.result();
+    if deleted.is_empty() && outcome.is_ok() {
         report_no_match();
     }
+
     if args.wait && args.dry_run == DryRun::None {
         let deadline = args.timeout.zero_as_unlimited().deadline();
-        for (one, uid) in deleted {
-            wait::until(&cluster, &one, &WaitGoal::Deleted { uid }, deadline).await?;
-        }
+        let waits = deleted.into_iter().map(async |(one, deletion)| {
+            let Deletion::Started(uid) = deletion else {
+                return Ok(());
+            };
+            wait::until(cluster, one, &WaitGoal::Deleted { uid }, deadline).await
+        });
+        read_all(waits).await?;
     }
     outcome
+}
+
+async fn delete_and_report<'a>(
+    cluster: &ClusterConnection,
+    one: &'a TargetObject,
+    args: &Args,
+) -> CliResult<(&'a TargetObject, Deletion)> {
+    let name = &*one.name;
+    // A listed object may have gone with its owner by the time of its turn.
+    let may_be_missing = args.ignore_not_found || args.all || args.selector.is_some();
+    let deletion = delete(cluster, one, args).await?;
+    if !matches!(deletion, Deletion::Missing) {
+        let force = if args.force { "force " } else { "" };
+        let suffix = args.dry_run.suffix();
+        output::line(&format!(
+            "{} {name:?} {force}deleted{suffix}",
+            one.kind.label()
+        ))?;
+    } else if !may_be_missing {
+        let text = format!("{} {name:?} does not exist", one.kind.plural);
+        let error = CliError::new(text).with_code(CliExitCode::NotFound);
+        return Err(match work::split_indexes(name) {
+            Ok((array, Some(_))) if one.kind.kind == "Job" => {
+                error.hint(bare_names::index_hint(array, name))
+            }
+            Ok(_) | Err(_) => error,
+        });
+    }
+    Ok((one, deletion))
 }
 
 /// Returns `None` if the arguments are names of which none exists, and may be missing.
@@ -171,12 +191,11 @@ async fn select(args: &Args, outer: &ConnectionFlags) -> CliResult<Option<Select
     SelectionArgs::of(&words).objects(&connect).await.map(Some)
 }
 
-/// Deletes one object. Returns its UID, or `None` if it did not exist.
 async fn delete(
     cluster: &ClusterConnection,
     one: &TargetObject,
     args: &Args,
-) -> CliResult<Option<Option<String>>> {
+) -> CliResult<Deletion> {
     let mut options = json!({
         "apiVersion": "v1", "kind": "DeleteOptions",
         "propagationPolicy": args.cascade.as_str(),
@@ -189,20 +208,23 @@ async fn delete(
     }
     match args.dry_run {
         DryRun::None => {}
-        DryRun::Client => return Ok(cluster.find(&one.path()).await?.map(|_| None)),
+        DryRun::Client => {
+            let found = cluster.find(&one.path()).await?;
+            return Ok(found.map_or(Deletion::Missing, |_| Deletion::Done));
+        }
         DryRun::Server => options["dryRun"] = json!(["All"]),
     }
     match cluster.send(CliRequest::delete(one.path(), &options)).await {
         Ok(response) => {
             output::warn(&response.warnings);
-            // The response is the object if deletion is deferred, and otherwise a Status that
-            // identifies it.
-            let uid_of = |metadata: &Value| metadata["uid"].as_str().map(str::to_owned);
-            Ok(Some(
-                uid_of(&response.value["metadata"]).or_else(|| uid_of(&response.value["details"])),
-            ))
+            // If the deletion is deferred, the response is the object.
+            let header = ObjectHeader::of(&response.value);
+            if (header.api_version, header.kind) == ("v1", "Status") {
+                return Ok(Deletion::Done);
+            }
+            Ok(Deletion::Started(header.metadata.uid.map(str::to_owned)))
         }
-        Err(e) if e.is_not_found() => Ok(None),
+        Err(e) if e.is_not_found() => Ok(Deletion::Missing),
         Err(e) => Err(cluster.to_cli_error(e)),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::TryStreamExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -12,13 +13,14 @@ use stoa_objects::metadata::LAST_APPLIED;
 use stoa_why::explain;
 
 use super::events;
-use crate::cluster::{CliRequest, ClusterConnection, items};
+use crate::cluster::{CliRequest, ClusterConnection, JSON, REQUESTS_MAX};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::header::{ObjectIdentity, object_meta};
 use crate::kinds::DiscoveredKind;
+use crate::name::TargetName;
 use crate::output::{self, Grid};
-use crate::selection::{ResourceArg, Selected, SelectionArgs};
+use crate::selection::{Selected, SelectionArgs, overlapped, run_all};
 
 /// Flags of `describe`.
 #[derive(Debug, clap::Args)]
@@ -46,56 +48,92 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         targets,
         mut failure,
     } = selection.resources(&args.connect.or(outer)).await?;
-    let mut descriptions = Vec::new();
-    for target in targets {
-        let found = failure.check(objects(&cluster, &target, selection).await);
-        for object in found.into_iter().flatten() {
-            let events = events::for_object(&cluster, &target.kind, &object).await;
-            // A user may read an object without its events, as a tenant does its pool.
-            let events = events.unwrap_or_else(|error| {
-                output::warn(&[format!("the events are not shown: {error}")]);
-                Vec::new()
-            });
-            descriptions.push(describe(&target.kind, &object, &events));
+    let mut printer = DescriptionPrinter {
+        cluster: &cluster,
+        has_printed: false,
+    };
+
+    // The arguments select either collections or named objects.
+    for target in targets.iter().filter(|target| target.name.is_none()) {
+        let path = target.kind.collection_path(Some(&cluster.namespace));
+        let mut pages = cluster.pages(&selection.with_selectors(&path), JSON);
+        while let Some(Some(page)) =
+            failure.check(pages.next().await.map_err(|e| cluster.to_cli_error(e)))
+        {
+            let objects = page.decode().map(|object| (&target.kind, object));
+            printer.print(objects).await?;
         }
     }
-    if !descriptions.is_empty() {
-        output::lines(&descriptions.join(&String::new()))?;
-    } else if failure.result().is_ok() {
+    let reads = targets.iter().filter_map(|target| {
+        let name = target.name.as_ref()?;
+        Some(named_objects(&cluster, &target.kind, name))
+    });
+    let named = run_all(reads, &mut failure).await;
+    printer.print(named.into_iter().flatten()).await?;
+
+    if !printer.has_printed && failure.result().is_ok() {
         output::note("No resources found");
     }
     failure.result()
 }
 
-async fn objects(
+/// Returns the object with this name, or else those whose names begin with it.
+async fn named_objects<'a>(
     cluster: &ClusterConnection,
-    target: &ResourceArg,
-    selection: SelectionArgs<'_>,
-) -> CliResult<Vec<Value>> {
-    let path = target.kind.collection_path(Some(&cluster.namespace));
-    let path = selection.with_selectors(&path);
-    let list = async || {
-        cluster
-            .fetch(CliRequest::get(&path))
-            .await
-            .map(items::<Value>)
-    };
-    let Some(name) = &target.name else {
-        return list().await;
-    };
-    let request = CliRequest::get(target.kind.object_path(&cluster.namespace, name));
+    kind: &'a DiscoveredKind,
+    name: &TargetName,
+) -> CliResult<Vec<(&'a DiscoveredKind, Value)>> {
+    let request = CliRequest::get(kind.object_path(&cluster.namespace, name));
     let missing = match cluster.send(request).await {
-        Ok(response) => return Ok(vec![response.value]),
+        Ok(response) => return Ok(vec![(kind, response.value)]),
         Err(e) if e.is_not_found() => cluster.to_cli_error(e),
         Err(e) => return Err(cluster.to_cli_error(e)),
     };
+
+    let mut found = Vec::new();
+    let path = kind.collection_path(Some(&cluster.namespace));
+    let listed = cluster.for_each_item(&path, |object: Value| {
+        if ObjectIdentity::of(&object).name.starts_with(&**name) {
+            found.push((kind, object));
+        }
+    });
     // A user who may not list the kind gets the error about the name.
-    let mut found = list().await.unwrap_or_default();
-    found.retain(|object| ObjectIdentity::of(object).name.starts_with(&**name));
-    if found.is_empty() {
-        Err(missing)
-    } else {
-        Ok(found)
+    if listed.await.is_err() || found.is_empty() {
+        return Err(missing);
+    }
+    Ok(found)
+}
+
+/// Prints descriptions, with an empty line between them.
+struct DescriptionPrinter<'a> {
+    cluster: &'a ClusterConnection,
+    has_printed: bool,
+}
+
+impl DescriptionPrinter<'_> {
+    async fn print<'k>(
+        &mut self,
+        objects: impl Iterator<Item = (&'k DiscoveredKind, Value)>,
+    ) -> CliResult {
+        let cluster = self.cluster;
+        let reads = objects.map(async |(kind, object)| {
+            // A user may read an object without its events, as a tenant does its pool.
+            let events = events::for_object(cluster, kind, &object).await;
+            let events = events.unwrap_or_else(|error| {
+                output::warn(&[format!("the events are not shown: {error}")]);
+                Vec::new()
+            });
+            Ok(describe(kind, &object, &events))
+        });
+
+        let mut descriptions = overlapped(REQUESTS_MAX, reads);
+        while let Some(mut lines) = descriptions.try_next().await? {
+            if std::mem::replace(&mut self.has_printed, true) {
+                lines.insert(0, String::new());
+            }
+            output::lines(&lines)?;
+        }
+        Ok(())
     }
 }
 

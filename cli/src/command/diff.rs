@@ -1,6 +1,8 @@
 //! `stoa diff`: a unified diff between the live objects and a server-side dry run of applying the
 //! manifests.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 use stoa_objects::strategic::three_way;
 
@@ -9,6 +11,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
 use crate::output;
+use crate::selection::read_all;
 use crate::source::{FieldValidationArg, ManifestFlags};
 use crate::target::TargetObject;
 use crate::text_diff;
@@ -42,26 +45,23 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         force_conflicts: args.force_conflicts,
         ..Options::default()
     };
-    let mut before = Vec::new();
     let kinds = Kinds::discover(&cluster).await?;
-    for given in &manifests {
-        let target = TargetObject::from_manifest(&cluster, &kinds, given)?;
-        before.push((cluster.find(&target.path()).await?, target));
-    }
+    let reads = manifests.iter().map(async |given| {
+        let path = TargetObject::from_manifest(&cluster, &kinds, given)?.path();
+        Ok((cluster.find(&path).await?, path))
+    });
+    let before = read_all(reads).await?;
     let applied = apply::apply_all(&cluster, manifests, options, &mut |_| Ok(())).await?;
+    let mut by_path = BTreeMap::new();
+    for one in &applied {
+        by_path.entry(one.target()?.path()).or_insert(one);
+    }
+
     let mut differs = false;
-    for (was, target) in before {
-        let same = |one: &&apply::Applied| {
-            one.kind == target.kind
-                && one.name() == &*target.name
-                && one.namespace() == target.namespace
-        };
+    for (was, path) in before {
         // What others have written to an unchanged object since the first read is no difference.
-        let Some(one) = applied
-            .iter()
-            .find(same)
-            .filter(|one| one.action != ApplyAction::Unchanged)
-        else {
+        let found = by_path.get(&path);
+        let Some(one) = found.filter(|one| one.action != ApplyAction::Unchanged) else {
             continue;
         };
         let mut was = was.unwrap_or_default();
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         if !was.is_null() && content(&was)? == content(&is)? {
             continue;
         }
-        if target.kind.kind == "Secret" {
+        if one.kind.kind == "Secret" {
             text_diff::mask_secret(&mut was, &mut is);
         }
         let old = comparable_yaml(was, &args)?;
@@ -104,6 +104,5 @@ fn comparable_yaml(mut object: Value, args: &Args) -> CliResult<String> {
             metadata.remove(field);
         }
     }
-    serde_saphyr::to_string(&object)
-        .map_err(|e| CliError::new("cannot format the object as YAML").with_cause(e))
+    Ok(stoa_manifests::decode::to_yaml(&object))
 }

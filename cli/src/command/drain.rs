@@ -13,10 +13,11 @@ use super::cordon::read_agents;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON, decode};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
 use crate::follow::ChangeFeed;
 use crate::header::ObjectIdentity;
 use crate::output;
+use crate::selection::run_all;
 use crate::wait::WaitTimeout;
 
 /// Flags of `drain`.
@@ -72,12 +73,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             "since": null, "afterwards": null, "deadline": args.deadline, "reason": args.reason,
         },
     }});
-    for agent in &agents {
-        cluster
-            .write(CliRequest::patch(agent.path(), MERGE_PATCH, &patch))
-            .await?;
-        output::line(&format!("{} draining", agent.label()))?;
-    }
+    let writes = agents.iter().map(async |agent| {
+        let request = CliRequest::patch(agent.path(), MERGE_PATCH, &patch);
+        cluster.write(request).await?;
+        output::line(&format!("{} draining", agent.label()))
+    });
+    let mut failure = PartialFailure::default();
+    run_all(writes, &mut failure).await;
+    failure.result()?;
     if args.no_wait || !args.wait {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 use stoa_manifests::codec;
 
-use crate::cluster::{CliRequest, ClusterConnection, JSON, path_segment};
+use crate::cluster::{ClusterConnection, JSON, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
@@ -60,8 +60,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if args.watch {
         return watch(&cluster, path, wanted).await;
     }
-    let mut events = list(&cluster, &path).await?;
-    events.retain(wanted);
+    let events = list(&cluster, &path, wanted).await?;
     if events.is_empty() {
         output::note("No events found.");
         return Ok(());
@@ -79,21 +78,27 @@ pub(crate) async fn for_object(
     kind: &DiscoveredKind,
     object: &Value,
 ) -> CliResult<Vec<Event>> {
-    let namespace = ObjectIdentity::of(object).namespace.unwrap_or("default");
-    let mut events = list(cluster, &collection_path(namespace)).await?;
-    let name = Some(ObjectIdentity::of(object).name);
-    events.retain(|event| {
-        let involved = &event.involved_object;
-        involved.kind.as_ref() == Some(&kind.kind) && involved.name.as_deref() == name
-    });
-    Ok(events)
+    let identity = ObjectIdentity::of(object);
+    // The name of a role may have the characters that delimit a selector's terms.
+    let name = identity.name.replace('\\', "\\\\");
+    let name = name.replace(',', "\\,").replace('=', "\\=");
+    // The server indexes the events by the first field.
+    let kind = &kind.kind;
+    let fields = format!("involvedObject.name={name},involvedObject.kind={kind}");
+    let path = collection_path(identity.namespace.unwrap_or("default"));
+    let path = with_query(&path, &[("fieldSelector", &fields)]);
+    list(cluster, &path, |_| true).await
 }
 
-async fn list(cluster: &ClusterConnection, path: &str) -> CliResult<Vec<Event>> {
-    let mut list = cluster.fetch(CliRequest::get(path)).await?;
-    let items = list["items"].as_array_mut();
-    let items = items.map(std::mem::take).unwrap_or_default();
-    let mut events: Vec<Event> = items.iter().filter_map(decode_event).collect();
+async fn list(
+    cluster: &ClusterConnection,
+    path: &str,
+    wanted: impl Fn(&Event) -> bool,
+) -> CliResult<Vec<Event>> {
+    let mut events = Vec::new();
+    let keep = |event: Event| events.extend(Some(event).filter(&wanted));
+    let listed = cluster.for_each_item(path, keep).await;
+    listed.map_err(|error| cluster.to_cli_error(error))?;
     events.sort_by_key(last_seen);
     Ok(events)
 }

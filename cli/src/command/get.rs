@@ -4,23 +4,24 @@ mod follow;
 
 mod format;
 
-use std::time::Duration;
+mod objects;
 
-use futures::TryStreamExt;
-use serde_json::Value;
+mod tables;
+
+use futures::{StreamExt, TryStreamExt};
+use stoa_client::ApiRequestError;
 use stoa_manifests::jsonpath::JsonPathExpr;
-use tokio::time::timeout;
+use stoa_why::pages::RawPage;
 
-use self::format::{GetFormat, sort_by};
-use super::why::fetch_problems;
-use crate::cluster::{ACCEPT_TABLE, CliRequest, ClusterConnection, with_query};
+use self::format::GetFormat;
+use crate::cluster::{ACCEPT_TABLE, CliRequest, ClusterConnection, REQUESTS_MAX, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::kinds::DiscoveredKind;
 use crate::output::go_template::GoTemplate;
-use crate::output::table::{self, TableStyle};
-use crate::output::{self, Grid, OutputFormat};
-use crate::selection::{ResourceArg, Selected, SelectionArgs};
+use crate::output::table::TableStyle;
+use crate::output::{self, OutputFormat};
+use crate::selection::{ResourceArg, Selected, SelectionArgs, overlapped};
 use crate::source::ManifestFlags;
 
 /// Flags of `get`.
@@ -106,9 +107,9 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
     }
     match &args.output {
         Some(form) if !args.is_table() => {
-            print_objects(&cluster, &args, &targets, form, &mut failure).await?
+            objects::print(&cluster, &args, &targets, form, &mut failure).await?
         }
-        Some(_) | None => print_tables(&cluster, &args, &targets, &mut failure).await?,
+        Some(_) | None => tables::print(&cluster, &args, &targets, &mut failure).await?,
     }
     failure.result()
 }
@@ -189,13 +190,17 @@ impl Args {
             Some(name) => target.kind.object_path(&target.namespace, name),
             None => self.collection_path(target),
         };
-        let needs_objects = self.sort_by.is_some() && self.is_table();
-        with_query(
-            &path,
-            needs_objects
-                .then_some(("includeObject", "Object"))
-                .as_slice(),
-        )
+        if !self.is_table() {
+            return path;
+        }
+        let object = if self.sort_by.is_some() {
+            "Object"
+        } else if self.style(&target.kind, "").shows_metadata() {
+            "Metadata"
+        } else {
+            "None"
+        };
+        with_query(&path, &[("includeObject", object)])
     }
 
     fn style<'a>(&'a self, kind: &DiscoveredKind, prefix: &'a str) -> TableStyle<'a> {
@@ -209,196 +214,58 @@ impl Args {
     }
 }
 
-/// Fetches each target. One that fails does not hide the others.
-async fn fetch_targets(
-    cluster: &ClusterConnection,
-    args: &Args,
-    targets: &[ResourceArg],
+/// Reads the selected objects.
+struct TargetReader<'a> {
+    cluster: &'a ClusterConnection,
+    args: &'a Args,
     accept: &'static str,
-    failure: &mut PartialFailure,
-) -> Vec<(DiscoveredKind, Value)> {
-    let mut found = Vec::new();
-    for target in targets {
-        let request = CliRequest::get(args.path(target)).accept(accept);
-        let response = match cluster.send(request).await {
-            Err(e) if e.is_not_found() && args.ignore_not_found => continue,
-            response => failure.check(response.map_err(|e| cluster.to_cli_error(e))),
-        };
-        found.extend(response.map(|it| (target.kind.clone(), it.value)));
-    }
-    found
 }
 
-async fn print_tables(
-    cluster: &ClusterConnection,
-    args: &Args,
-    targets: &[ResourceArg],
-    failure: &mut PartialFailure,
-) -> CliResult {
-    let found = fetch_targets(cluster, args, targets, ACCEPT_TABLE, failure).await;
-    let mut kinds: Vec<DiscoveredKind> = Vec::new();
-    for (kind, _) in &found {
-        if !kinds.contains(kind) {
-            kinds.push(kind.clone());
-        }
-    }
-    let mut texts = Vec::new();
-    for kind in &kinds {
-        let of_kind = found
-            .iter()
-            .filter(|(k, _)| k == kind)
-            .map(|(_, table)| table);
-        let prefix = if kinds.len() > 1 {
-            format!("{}/", kind.label())
-        } else {
-            String::new()
-        };
-        texts.extend(render_tables(
-            &of_kind.collect::<Vec<_>>(),
-            args,
-            args.style(kind, &prefix),
-        )?);
-    }
-    if !texts.is_empty() {
-        output::line(&texts.join(if args.no_headers { "\n" } else { "\n\n" }))?;
-    } else if failure.result().is_ok() && !args.ignore_not_found {
-        print_no_resources(cluster, args, targets);
-    }
-    if !texts.is_empty() && !args.no_headers {
-        Box::pin(warn_of_problems(cluster, args, targets)).await;
-    }
-    Ok(())
-}
-
-/// The health of these kinds depends on other objects, so their tables have no column for it.
-async fn warn_of_problems(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
-    const KINDS: [&str; 3] = ["horizontalpodautoscalers", "ingresses", "services"];
-    const TIMEOUT: Duration = Duration::from_secs(3);
-    if args.selector.is_some() || args.field_selector.is_some() {
-        return;
-    }
-
-    for target in targets {
-        if !KINDS.contains(&target.kind.plural.as_str()) {
-            continue;
-        }
-        let namespace = if args.all_namespaces {
-            None
-        } else {
-            Some(&*target.namespace)
-        };
-        let found = timeout(
-            TIMEOUT,
-            fetch_problems(cluster, namespace, Some(&target.kind.plural)),
-        )
-        .await;
-        for problem in found.into_iter().flatten().flat_map(|list| list.items) {
-            let summary = &problem.why.summary;
-            if target
-                .name
-                .as_ref()
-                .is_none_or(|name| summary.ends_with(&format!("/{name}")))
-            {
-                output::warn(&[format!(
-                    "{summary}; see `stoa why -n {}`",
-                    problem.namespace
-                )]);
+impl TargetReader<'_> {
+    /// Passes the pages of all targets to `visit`, in order. One that fails does not hide the others.
+    async fn read<'t>(
+        &self,
+        targets: &'t [ResourceArg],
+        failure: &mut PartialFailure,
+        mut visit: impl FnMut(&'t DiscoveredKind, &RawPage) -> CliResult,
+    ) -> CliResult {
+        // The arguments select either collections or named objects.
+        for target in targets.iter().filter(|target| target.name.is_none()) {
+            let mut pages = self.cluster.pages(&self.args.path(target), self.accept);
+            while let Some(Some(page)) = failure.check(self.found(pages.next().await)) {
+                visit(&target.kind, &page)?;
             }
         }
-    }
-}
 
-/// Renders the tables of one kind as one table, or returns `None` if there are no rows.
-fn render_tables(
-    tables: &[&Value],
-    args: &Args,
-    style: TableStyle<'_>,
-) -> CliResult<Option<String>> {
-    let rows = tables.iter().flat_map(|table| {
-        let objects = table["rows"].as_array().into_iter().flatten();
-        objects.zip(table::rows(table, table, style))
-    });
-    let mut rows: Vec<_> = rows.collect();
-    if rows.is_empty() {
-        return Ok(None);
-    }
-    if let Some(path) = &args.sort_by {
-        sort_by(&mut rows, path, |(row, _)| &row["object"])?;
-    }
-    let mut grid = Grid::new(&[]);
-    if !args.no_headers {
-        grid.add_row(table::headings(tables[0], style));
-    }
-    rows.into_iter().for_each(|(_, row)| grid.add_row(row));
-    Ok(Some(grid.render()))
-}
-
-fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
-    if args.all_namespaces || targets.iter().all(|t| !t.kind.namespaced) {
-        output::note("No resources found");
-    } else {
-        output::note(&format!(
-            "No resources found in {} namespace.",
-            cluster.namespace
-        ));
-    }
-}
-
-async fn print_objects(
-    cluster: &ClusterConnection,
-    args: &Args,
-    targets: &[ResourceArg],
-    form: &GetFormat,
-    failure: &mut PartialFailure,
-) -> CliResult {
-    let found = fetch_targets(cluster, args, targets, "application/json", failure).await;
-    let are_lists = targets.iter().all(|target| target.name.is_none());
-    // As in kubectl, standard input and a directory give a List, even of one object. Only a
-    // template that would find nothing in that List gets the object.
-    let mut files = args.manifests.files.iter();
-    let is_stream = files.any(|file| file.as_os_str() == "-" || file.is_dir());
-    let is_one_object = matches!(targets, [ResourceArg { name: Some(_), .. }]);
-    let mut items: Vec<(String, Value)> = Vec::new();
-    for (kind, mut value) in found {
-        let label = kind.label();
-        let objects = match value.get_mut("items") {
-            Some(Value::Array(inner)) if are_lists => std::mem::take(inner),
-            Some(_) | None => vec![value],
-        };
-        let objects = objects.into_iter();
-        items.extend(objects.map(|item| (label.clone(), with_type_meta(item, &kind))));
-    }
-    if items.is_empty() && args.ignore_not_found {
-        return Ok(());
-    }
-    if let Some(path) = &args.sort_by {
-        sort_by(&mut items, path, |(_, item)| item)?;
-    }
-    let mut grid = form.grid(args.no_headers);
-    let prints_each = match form {
-        GetFormat::Common(OutputFormat::Name) | GetFormat::Columns(_) => true,
-        GetFormat::Template(Some(template)) if template.is_for_one_object() => is_one_object,
-        GetFormat::Common(_) | GetFormat::Template(_) => is_one_object && !is_stream,
-    };
-    if prints_each {
-        items
-            .iter()
-            .try_for_each(|(label, item)| form.print(item, label, &mut grid))?;
-    } else {
-        let items: Vec<_> = items.into_iter().map(|(_, item)| item).collect();
-        if is_one_object && let GetFormat::Common(form) = form {
-            return form.print_manifests(&items);
+        let named = targets.iter().filter(|target| target.name.is_some());
+        let reads = named.map(async |target| {
+            let page = self.found(self.read_named(target).await.map(Some))?;
+            Ok((target, page))
+        });
+        let mut results = overlapped(REQUESTS_MAX, reads);
+        while let Some(result) = results.next().await {
+            if let Some((target, Some(page))) = failure.check(result) {
+                visit(&target.kind, &page)?;
+            }
         }
-        form.print(&output::format::list(&items), "", &mut grid)?;
+        Ok(())
     }
-    output::lines(&grid.drain())
-}
 
-/// Adds `apiVersion` and `kind`, which list items omit.
-fn with_type_meta(mut item: Value, kind: &DiscoveredKind) -> Value {
-    if item["kind"].is_null() {
-        item["apiVersion"] = Value::String(kind.api_version());
-        item["kind"] = Value::String(kind.kind.clone());
+    async fn read_named(&self, target: &ResourceArg) -> Result<RawPage, ApiRequestError> {
+        let request = CliRequest::get(self.args.path(target)).accept(self.accept);
+        if self.accept == ACCEPT_TABLE {
+            return self.cluster.send_for(request).await;
+        }
+        self.cluster.send_for(request).await.map(RawPage::of_one)
     }
-    item
+
+    fn found(
+        &self,
+        response: Result<Option<RawPage>, ApiRequestError>,
+    ) -> CliResult<Option<RawPage>> {
+        match response {
+            Err(error) if error.is_not_found() && self.args.ignore_not_found => Ok(None),
+            response => response.map_err(|error| self.cluster.to_cli_error(error)),
+        }
+    }
 }

@@ -31,11 +31,16 @@ use crate::kinds::Kinds;
 use crate::name::TargetName;
 use crate::output;
 use crate::resume::{LogCopy, LogStreamError};
+use crate::selection::overlapped;
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
 
 /// The default of `--tail` with a selector, as in kubectl.
 const SELECTOR_TAIL_LINES: i64 = 10;
+
+/// The logs that are requested at once. A long one waits for its turn in the server's buffers, which count
+/// towards the user's limit of unread bytes.
+const OPEN_LOGS_MAX: usize = 24;
 
 const TASK_HELP: &str = "NAME of a task or an array, NAME_7, NAME_1,5-9, task/NAME, pod/NAME, or one Pod of \
     deployment/NAME, job/NAME, service/NAME and so on";
@@ -213,9 +218,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         _ => {}
     }
     let count = count_unfinished(&args, &logs)?;
-    let each = futures::stream::iter(&logs).map(|log| print_lines(&cluster, &args, log));
-    // One more stream than there are logs to follow lets those that have ended pass.
-    let mut results = each.buffer_unordered(if args.follow { count + 1 } else { 1 });
+    let each = logs.iter().map(|log| print_lines(&cluster, &args, log));
+    let mut results = if args.follow {
+        // One more stream than there are logs to follow lets those that have ended pass.
+        let streams = futures::stream::iter(each).buffer_unordered(count + 1);
+        streams.left_stream()
+    } else {
+        overlapped(OPEN_LOGS_MAX, each).right_stream()
+    };
     let mut failure = PartialFailure::default();
     while let Some(result) = results.next().await {
         failure.check(result);

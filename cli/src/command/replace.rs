@@ -9,6 +9,7 @@ use crate::exit::{CliResult, PartialFailure};
 use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::output;
+use crate::selection::{manifest_order, write_all};
 use crate::source::{FieldValidationArg, ManifestFlags, ManifestObject, require_objects};
 use crate::target::TargetObject;
 
@@ -34,9 +35,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
     let mut failure = PartialFailure::default();
-    for given in manifests {
-        failure.check(replace(&cluster, &kinds, &args, given).await);
-    }
+    let writes = manifests.into_iter().map(|given| {
+        let order = manifest_order(&cluster, &kinds, &given);
+        (order, replace(&cluster, &kinds, &args, given))
+    });
+    write_all(writes, &mut failure).await;
     failure.result()
 }
 

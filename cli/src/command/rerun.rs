@@ -24,6 +24,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::final_state::{FinalResult, StatusFinality, finality};
 use crate::header::ObjectIdentity;
+use crate::selection::{WriteOrder, read_all, write_all};
 use crate::{ambient, output};
 
 const FIELD_MANAGER: (&str, &str) = ("fieldManager", "stoa-run");
@@ -54,14 +55,36 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         changes.files = Some(Box::pin(files.send(&cluster)).await?);
     }
     let mut failure = PartialFailure::default();
-    for name in &args.names {
-        failure.check(Box::pin(rerun(&cluster, name, &changes)).await);
-    }
+    let searches = args
+        .names
+        .iter()
+        .map(|name| independent_work(&cluster, name));
+    let independent = read_all(searches).await?;
+    let writes = args.names.iter().zip(&independent).map(|(name, work)| {
+        let order = work
+            .clone()
+            .map_or(WriteOrder::ALONE, WriteOrder::independent);
+        (
+            order,
+            rerun(&cluster, work.as_ref().unwrap_or(name), &changes),
+        )
+    });
+    write_all(writes, &mut failure).await;
     failure.result()?;
     if changes.files.is_some() {
         output::note("any step that follows by --after keeps the files that it was submitted with");
     }
     Ok(())
+}
+
+/// Returns `KIND/NAME` of a task or a group that waits for nothing. Any other work may depend on the names
+/// before it, and would find their old results if it did not follow them. Errors are left to the rerun.
+async fn independent_work(cluster: &ClusterConnection, text: &str) -> CliResult<Option<String>> {
+    let Ok((work, object)) = work::find(cluster, text).await else {
+        return Ok(None);
+    };
+    let is_independent = work.kind != WorkKind::Job && object["spec"]["after"].is_null();
+    Ok(is_independent.then(|| work.to_string()))
 }
 
 async fn rerun(cluster: &ClusterConnection, text: &str, changes: &RerunChanges) -> CliResult {

@@ -1,18 +1,19 @@
 //! `stoa scale`.
 
+use futures::{StreamExt, stream};
 use k8s_openapi::api::autoscaling::v1::Scale;
-use serde_json::json;
+use serde_json::{Value, json};
 use stoa_manifests::codec;
 
 use super::apply::DryRun;
 use super::selection::SelectionFlags;
 use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, REQUESTS_MAX};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::DiscoveredKind;
 use crate::output;
-use crate::selection::{Selected, SelectionArgs};
+use crate::selection::{Selected, SelectionArgs, overlapped, read_all, write_all, write_order};
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
 
@@ -84,26 +85,32 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             CliError::usage("--resource-version applies to one object").hint("use one name")
         );
     }
-    let mut scaled = Vec::new();
-    for one in &targets {
-        // kubectl passes over a name that does not exist, and stops at any other error.
+
+    // kubectl passes over a name that does not exist, and stops at any other error. So the
+    // preconditions are checked first, and nothing after such an error is written.
+    let checks = targets.iter().map(|one| scale_patch(&cluster, one, &args));
+    let mut checks = overlapped(REQUESTS_MAX, checks).zip(stream::iter(&targets));
+    let mut patches = Vec::new();
+    while let Some((patch, one)) = checks.next().await {
         let may_be_missing = !selection.words.is_empty() && may_have_scale(&one.kind);
-        match scale(&cluster, one, &args).await {
-            Ok(()) => {
-                output::line(&format!("{} scaled{}", one.label(), args.dry_run.suffix()))?;
-                scaled.push(one);
-            }
-            Err(error) if may_be_missing && error.code() == CliExitCode::NotFound => {
-                failure.check::<()>(Err(error));
-            }
-            Err(error) => return Err(error),
+        let is_passed_over =
+            |error: &CliError| may_be_missing && error.code() == CliExitCode::NotFound;
+        let stops = patch.as_ref().is_err_and(|error| !is_passed_over(error));
+        patches.push((one, patch));
+        if stops {
+            break;
         }
     }
+    drop(checks);
+
+    let writes = patches.into_iter();
+    let writes = writes.map(|(one, patch)| (write_order(one), scale(&cluster, one, &args, patch)));
+    let scaled = write_all(writes, &mut failure).await;
     if args.dry_run == DryRun::None && !args.timeout.is_zero() {
         let deadline = args.timeout.deadline();
-        for one in scaled {
-            wait::until(&cluster, one, &WaitGoal::RolledOut, deadline).await?;
-        }
+        let goal = WaitGoal::RolledOut;
+        let waits = scaled.into_iter();
+        read_all(waits.map(|one| wait::until(&cluster, one, &goal, deadline))).await?;
     }
     failure.result()
 }
@@ -115,7 +122,12 @@ fn may_have_scale(kind: &DiscoveredKind) -> bool {
     !(is_built_in && WITHOUT_SCALE.contains(&&*kind.kind))
 }
 
-async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> CliResult {
+/// Checks the preconditions, and returns the patch of the object's scale.
+async fn scale_patch(
+    cluster: &ClusterConnection,
+    one: &TargetObject,
+    args: &Args,
+) -> CliResult<Value> {
     if !may_have_scale(&one.kind) {
         let text = format!("{} has no replicas to scale", one.label());
         return Err(CliError::new(text).with_code(CliExitCode::NotFound));
@@ -141,7 +153,19 @@ async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> 
     if let Some(version) = version {
         patch["metadata"] = json!({"resourceVersion": version});
     }
-    let path = with_query(&path, &[("fieldManager", "stoa-scale")]);
+    Ok(patch)
+}
+
+async fn scale<'a>(
+    cluster: &ClusterConnection,
+    one: &'a TargetObject,
+    args: &Args,
+    patch: CliResult<Value>,
+) -> CliResult<&'a TargetObject> {
+    let patch = patch?;
+    let path = format!("{}/scale?fieldManager=stoa-scale", one.path());
     let request = |path| CliRequest::patch(path, MERGE_PATCH, &patch);
-    args.dry_run.send(cluster, path, request).await
+    args.dry_run.send(cluster, path, request).await?;
+    output::line(&format!("{} scaled{}", one.label(), args.dry_run.suffix()))?;
+    Ok(one)
 }

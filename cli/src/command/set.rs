@@ -13,6 +13,7 @@ use super::write::{WriteFlags, key_value, share_connection_flag};
 use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::selection::read_all;
 use crate::target::TargetObject;
 
 /// Flags of `set`.
@@ -86,12 +87,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let selected = args.selector.args(&words).objects(&connect).await?;
     // As in kubectl, nothing changes unless all objects exist.
     selected.failure.result()?;
-    for target in &selected.targets {
-        selected
-            .cluster
-            .fetch(CliRequest::get(target.path()))
-            .await?;
-    }
+    let reads = selected.targets.iter().map(async |target| {
+        let request = CliRequest::get(target.path());
+        selected.cluster.fetch(request).await.map(drop)
+    });
+    read_all(reads).await?;
     let updates = selected.for_each(async |cluster, target| {
         let edit = |object: &mut Value| edit_containers(target, object, &edits);
         args.write

@@ -4,17 +4,14 @@ use futures::StreamExt;
 
 use super::selection::SelectionFlags;
 use super::work;
-use crate::cluster::ClusterConnection;
+use crate::cluster::{ClusterConnection, REQUESTS_MAX};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::name::TargetName;
 use crate::output;
-use crate::selection::{Selected, SelectionArgs};
+use crate::selection::{Selected, SelectionArgs, read_all};
 use crate::target::TargetObject;
 use crate::wait::{WaitGoal, WaitTimeout, until};
-
-/// Maximum number of objects that are watched concurrently.
-const CONCURRENCY: usize = 32;
 
 const WORDS_HELP: &str =
     "KIND NAME... or KIND/NAME...; the NAME alone of a task, group or Job; NAME_7 or NAME_1,5-9";
@@ -52,20 +49,19 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     }
 
     // A mistake must show now, and not after hours of waiting for the other objects.
-    let mut goals = Vec::new();
-    for target in selected.targets {
+    let goals = selected.targets.into_iter().map(async |target| {
         let label = target.label();
         let (target, goal) = Box::pin(goal_of(&selected.cluster, target, &args)).await?;
-        goals.push((label, target, goal));
-    }
-    let waits = futures::stream::iter(goals)
+        Ok((label, target, goal))
+    });
+    let waits = futures::stream::iter(read_all(goals).await?)
         .map(
             async |(label, target, goal): (String, TargetObject, WaitGoal)| {
                 until(&selected.cluster, &target, &goal, deadline).await?;
                 output::line(&format!("{label} {met}"))
             },
         )
-        .buffer_unordered(CONCURRENCY);
+        .buffer_unordered(REQUESTS_MAX);
     let mut waits = std::pin::pin!(waits);
     while let Some(outcome) = waits.next().await {
         selected.failure.check(outcome);
@@ -85,11 +81,14 @@ async fn select(args: &Args, outer: &ConnectionFlags) -> CliResult<Selected<Targ
         return selection.objects(&connect).await;
     };
 
-    let mut words = selection.words.to_vec();
-    for word in words.iter_mut().filter(|word| !word.contains('/')) {
+    let searches = selection.words.iter().map(async |word| {
+        if word.contains('/') {
+            return Ok(word.clone());
+        }
         let named = work::resolve(&cluster, word).await?;
-        *word = named.work.with_indexes(named.indexes.as_ref());
-    }
+        Ok(named.work.with_indexes(named.indexes.as_ref()))
+    });
+    let words = read_all(searches).await?;
     let qualified = SelectionArgs {
         words: &words,
         ..selection

@@ -2,16 +2,13 @@
 
 use std::borrow::Cow;
 use std::str::FromStr;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 use stoa_manifests::jsonpath::{IndexOutOfBounds, JsonPathTemplate};
 
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
-
-/// Whether standard output already has a YAML document, so that the next needs a separator.
-static HAS_YAML: AtomicBool = AtomicBool::new(false);
+use crate::stdio::write_yaml_document;
 
 /// An output format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,10 +94,8 @@ impl OutputFormat {
                 template.check_bounds(object)?;
                 super::raw(text.as_bytes())
             }
-            Self::Yaml(_) if HAS_YAML.swap(true, Ordering::Relaxed) => {
-                super::raw_line(&format!("---\n{text}"))
-            }
-            Self::Yaml(_) | Self::Json(_) => super::raw_line(&text),
+            Self::Yaml(_) => Ok(write_yaml_document(format!("{text}\n").as_bytes())?),
+            Self::Json(_) => super::raw_line(&text),
             Self::Wide | Self::Name => super::line(&text),
         }
     }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use stoa_manifests::jsonpath::LazyList;
 
 /// Limits the recursion on a template's nested ranges and parentheses.
 const DEPTH_MAX: usize = 32;
@@ -102,19 +103,47 @@ fn parse_path(text: &str, depth: usize) -> Option<Vec<Value>> {
     Some(path)
 }
 
+impl GoTemplatePart {
+    fn path(&self) -> Option<&[Value]> {
+        match self {
+            Self::Text(_) => None,
+            Self::Print(path) | Self::Base64Decode(path) | Self::Range(path, _) => Some(path),
+        }
+    }
+}
+
 impl GoTemplate {
     /// Returns true if the template has paths, and none can reach the `items` of a List.
     pub(crate) fn is_for_one_object(&self) -> bool {
-        let paths = Vec::from_iter(self.0.iter().filter_map(|part| match part {
-            GoTemplatePart::Text(_) => None,
-            GoTemplatePart::Print(path)
-            | GoTemplatePart::Base64Decode(path)
-            | GoTemplatePart::Range(path, _) => Some(path),
-        }));
+        let paths = Vec::from_iter(self.0.iter().filter_map(GoTemplatePart::path));
         !paths.is_empty()
             && paths
                 .iter()
                 .all(|path| path.first().is_some_and(|field| field != "items"))
+    }
+
+    /// Like [`Self::render`], for a List. Decodes one item at a time, unless all are printed as one value.
+    pub(crate) fn render_list(&self, list: LazyList<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+        for part in &self.0 {
+            let value = match (part, part.path()) {
+                (GoTemplatePart::Range(_, body), Some([field])) if field == "items" => {
+                    (0..list.len)
+                        .try_for_each(|position| body.render(&(list.item)(position), out))?;
+                    continue;
+                }
+                (_, Some([field, position, ..])) if field == "items" => {
+                    let item = |at: usize| (*position == at).then(|| (list.item)(at));
+                    let item = &|at| item(at).unwrap_or_default();
+                    LazyList { item, ..list }.whole()
+                }
+                (_, Some(path)) if path.first().is_none_or(|field| field == "items") => {
+                    list.whole()
+                }
+                (_, Some(_) | None) => list.empty.clone(),
+            };
+            Self(vec![part.clone()]).render(&value, out)?;
+        }
+        Ok(())
     }
 
     /// Appends the template's output for a value.
@@ -184,6 +213,20 @@ pub(crate) fn go_format(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lazy_list_renders_as_the_whole_one() {
+        let list = LazyList {
+            empty: &serde_json::json!({"items": [], "kind": "List"}),
+            len: 2,
+            item: &|n| serde_json::json!({"n": n}),
+        };
+        let text = "{{.kind}} {{range .items}}{{.n}},{{end}} {{(index .items 1).n}} {{.items}}";
+        let mut out = Vec::new();
+        let template: GoTemplate = text.parse().unwrap();
+        template.render_list(list, &mut out).unwrap();
+        assert_eq!(out, b"List 0,1, 1 [map[n:0] map[n:1]]");
+    }
 
     #[test]
     fn anything_beyond_the_supported_part_is_an_error() {

@@ -21,48 +21,85 @@ pub(crate) struct TableStyle<'a> {
     pub(crate) show_labels: bool,
 }
 
-/// Returns the column headers in upper case.
-pub(crate) fn headings(table: &Value, style: TableStyle<'_>) -> Vec<String> {
-    let columns = visible_columns(table, style);
-    let names = columns
-        .iter()
-        .map(|&(_, column)| text(&column["name"]).to_uppercase());
-    let labels = style.label_columns.iter();
-    let labels = labels.filter_map(|key| key.rsplit('/').next());
-    style
-        .namespaces
-        .then(|| "NAMESPACE".to_owned())
-        .into_iter()
-        .chain(names)
-        .chain(labels.map(str::to_uppercase))
-        .chain(style.show_labels.then(|| "LABELS".to_owned()))
-        .collect()
+/// What is shown of one row. Its object is not kept.
+#[derive(Debug)]
+pub(crate) struct TableRow {
+    namespace: Option<String>,
+    cells: Vec<Value>,
+    labels: Vec<String>,
 }
 
-/// Returns the cells of each row.
-pub(crate) fn rows(table: &Value, columns: &Value, style: TableStyle<'_>) -> Vec<Vec<String>> {
-    let shown = visible_columns(columns, style);
-    let rows = table["rows"].as_array().map_or(&[][..], Vec::as_slice);
-    rows.iter().map(|row| cells(row, &shown, style)).collect()
+/// The visible columns of a table.
+#[derive(Debug)]
+pub(crate) struct TableLayout<'a> {
+    style: TableStyle<'a>,
+    /// The index and the name of each.
+    columns: Vec<(usize, String)>,
 }
 
-fn cells(row: &Value, columns: &[(usize, &Value)], style: TableStyle<'_>) -> Vec<String> {
-    let namespace = style.namespaces.then(|| {
-        ObjectIdentity::of(&row["object"])
-            .namespace
-            .unwrap_or("<none>")
-            .to_owned()
-    });
-    let cells = columns.iter().enumerate().map(|(position, &(index, _))| {
-        let cell = text(&row["cells"][index]);
-        if position == 0 {
-            format!("{}{cell}", style.prefix)
-        } else {
-            cell
-        }
-    });
-    let cells = namespace.into_iter().chain(cells);
-    cells.chain(label_cells(&row["object"], style)).collect()
+impl TableStyle<'_> {
+    /// Returns true if a row needs the metadata of its object.
+    pub(crate) const fn shows_metadata(self) -> bool {
+        self.namespaces || self.show_labels || !self.label_columns.is_empty()
+    }
+}
+
+impl TableRow {
+    /// Returns `None` for anything but a row.
+    pub(crate) fn new(row: &Value, style: TableStyle<'_>) -> Option<Self> {
+        let object = &row["object"];
+        let namespace = || ObjectIdentity::of(object).namespace.unwrap_or("<none>");
+        Some(Self {
+            namespace: style.namespaces.then(|| namespace().to_owned()),
+            cells: row["cells"].as_array()?.clone(),
+            labels: label_cells(object, style),
+        })
+    }
+}
+
+impl<'a> TableLayout<'a> {
+    /// Chooses among the `columnDefinitions`.
+    pub(crate) fn new(definitions: &Value, rows: &[TableRow], style: TableStyle<'a>) -> Self {
+        // For the kinds of Kubernetes, kubectl shows the health only with `-o wide`.
+        let is_visible = |(index, column): &(usize, &Value)| {
+            let mut cells = rows.iter().filter_map(|row| row.cells.get(*index));
+            let has_gpus = column["name"] == FREE_GPUS_COLUMN && cells.any(Value::is_string);
+            style.wide
+                || column["priority"].as_i64().unwrap_or(0) == 0
+                || column["format"] == "health"
+                || has_gpus
+        };
+        let all = definitions.as_array().into_iter().flatten().enumerate();
+        let columns = all
+            .filter(is_visible)
+            .map(|(index, column)| (index, text(&column["name"])))
+            .collect();
+        Self { style, columns }
+    }
+
+    /// Returns the column headers in upper case.
+    pub(crate) fn headings(&self) -> Vec<String> {
+        let style = self.style;
+        let names = self.columns.iter().map(|(_, name)| name.as_str());
+        let labels = style.label_columns.iter();
+        (style.namespaces.then_some("NAMESPACE").into_iter())
+            .chain(names)
+            .chain(labels.filter_map(|key| key.rsplit('/').next()))
+            .chain(style.show_labels.then_some("LABELS"))
+            .map(str::to_uppercase)
+            .collect()
+    }
+
+    /// Returns the visible cells of a row.
+    pub(crate) fn cells(&self, row: TableRow) -> Vec<String> {
+        let mut prefix = self.style.prefix;
+        let cells = self.columns.iter().map(|(index, _)| {
+            let cell = text(row.cells.get(*index).unwrap_or(&Value::Null));
+            format!("{}{cell}", std::mem::take(&mut prefix))
+        });
+        let cells = row.namespace.into_iter().chain(cells);
+        cells.chain(row.labels).collect()
+    }
 }
 
 fn label_cells(object: &Value, style: TableStyle<'_>) -> Vec<String> {
@@ -80,28 +117,6 @@ fn label_cells(object: &Value, style: TableStyle<'_>) -> Vec<String> {
     let keys = style.label_columns.iter();
     let values = keys.map(|key| labels.get(key).cloned().unwrap_or_default());
     values.chain(all).collect()
-}
-
-/// Returns the index and definition of each visible column.
-fn visible_columns<'a>(table: &'a Value, style: TableStyle<'_>) -> Vec<(usize, &'a Value)> {
-    let columns = table["columnDefinitions"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    // For the kinds of Kubernetes, kubectl shows the health only with `-o wide`.
-    let visible = |index: usize, column: &Value| {
-        let mut rows = table["rows"].as_array().into_iter().flatten();
-        let has_gpus =
-            column["name"] == FREE_GPUS_COLUMN && rows.any(|row| row["cells"][index].is_string());
-        style.wide
-            || column["priority"].as_i64().unwrap_or(0) == 0
-            || column["format"] == "health"
-            || has_gpus
-    };
-    columns
-        .iter()
-        .enumerate()
-        .filter(|(index, column)| visible(*index, column))
-        .collect()
 }
 
 fn text(value: &Value) -> String {
@@ -125,19 +140,30 @@ mod tests {
             "rows": [{"cells": ["a", "because", 0], "object": {"metadata": {"namespace": "n"}}},
                      {"cells": ["b", "", null], "object": {"metadata": {"namespace": "m"}}}],
         });
-        let plain = TableStyle::default();
-        assert_eq!(headings(&table, plain), ["NAME", "EXIT"]);
-        assert_eq!(rows(&table, &table, plain), [["a", "0"], ["b", "<none>"]]);
+        let lines = |style| {
+            let layout = TableLayout::new(&table["columnDefinitions"], &[], style);
+            let rows = table["rows"].as_array().unwrap().iter();
+            let rows = rows.map(|row| layout.cells(TableRow::new(row, style).unwrap()));
+            Vec::from_iter(
+                [layout.headings()]
+                    .into_iter()
+                    .chain(rows)
+                    .map(|row| row.join("|")),
+            )
+        };
+        assert_eq!(
+            lines(TableStyle::default()),
+            ["NAME|EXIT", "a|0", "b|<none>"]
+        );
         let all = TableStyle {
             wide: true,
             namespaces: true,
             prefix: "task/",
-            ..plain
+            ..TableStyle::default()
         };
-        assert_eq!(headings(&table, all), ["NAMESPACE", "NAME", "WHY", "EXIT"]);
         assert_eq!(
-            rows(&table, &table, all)[0],
-            ["n", "task/a", "because", "0"]
+            lines(all)[..2],
+            ["NAMESPACE|NAME|WHY|EXIT", "n|task/a|because|0"]
         );
     }
 }

@@ -33,6 +33,7 @@ fn output_suits_scripts_and_terminals() {
 
     check_templates(dir);
     check_writes_without_a_match(dir);
+    check_many_objects(dir);
 
     succeed(dir, "create -f -", OBJECTS_WITH_CONTROL_TEXT);
     check_text_for_people_is_escaped(dir);
@@ -76,6 +77,49 @@ fn check_templates(dir: &Path) {
         let line = format!("{verb} -f - -o {form}");
         assert_eq!(succeed(dir, &line, input).out, expected, "{line}");
     }
+}
+
+/// More than one page, and more than one window of requests.
+fn check_many_objects(dir: &Path) {
+    let names = Vec::from_iter((0..510).map(|n| format!("many-{n:03}")));
+    let each = |line: &str| String::from_iter(names.iter().map(|name| line.replace("NAME", name)));
+    let file =
+        each("---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: NAME, labels: {many: a}}}\n");
+    for (line, expected) in [
+        ("create -f -", "configmap/NAME created\n"),
+        ("get cm -l many -o name", "configmap/NAME\n"),
+        (
+            "get cm -l many -o jsonpath={.items[*].metadata.name}",
+            "NAME ",
+        ),
+        ("delete cm -l many", "configmap \"NAME\" deleted\n"),
+    ] {
+        let input = if line.ends_with("-f -") {
+            file.as_str()
+        } else {
+            ""
+        };
+        assert_eq!(
+            succeed(dir, line, input).out.trim_end(),
+            each(expected).trim_end()
+        );
+    }
+
+    let task = |name: &str| {
+        let spec = "{framework: default, command: ['true'], resources: {cpus: '1', mem: 32Mi}, after: {success: [absent]}}";
+        format!(
+            "---\n{{apiVersion: stoa.dev/v1, kind: Task, metadata: {{name: {name}}}, spec: {spec}}}\n"
+        )
+    };
+    succeed(dir, "create -f -", &["a", "b"].map(task).concat());
+    let partly = piped(
+        dir,
+        "create -f - -o name",
+        &["c", "b", "d"].map(task).concat(),
+    );
+    assert_eq!(partly.out, "task.stoa.dev/c\ntask.stoa.dev/d\n");
+    assert_eq!(partly.code, Some(1), "{}", partly.err);
+    succeed(dir, "delete tasks a b c d", "");
 }
 
 fn check_writes_without_a_match(dir: &Path) {

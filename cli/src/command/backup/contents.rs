@@ -10,12 +10,10 @@ use stoa_manifests::wire::BackupReview;
 
 use super::exclusions::Exclusions;
 use super::{CLAIMS, images};
-use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
 use crate::kinds::{DiscoveredKind, Kinds};
-
-const PAGE_ITEMS: &str = "500";
 
 #[derive(Default)]
 pub(super) struct NamespaceContents {
@@ -110,23 +108,12 @@ async fn for_each_object(
     kind: &DiscoveredKind,
     mut add: impl FnMut(Value),
 ) -> Result<(), ApiRequestError> {
-    let first = with_query(
-        &kind.collection_path(Some(&cluster.namespace)),
-        &[("limit", PAGE_ITEMS)],
-    );
-    let mut path = first.clone();
-    loop {
-        let page = cluster.send(CliRequest::get(path)).await?.value;
-        for item in page["items"].as_array().into_iter().flatten() {
-            let mut object = item.clone();
-            // The items of a list may lack their type.
-            object["apiVersion"] = kind.api_version().into();
-            object["kind"] = kind.kind.clone().into();
-            add(object);
-        }
-        match page["metadata"]["continue"].as_str() {
-            None | Some("") => return Ok(()),
-            Some(token) => path = with_query(&first, &[("continue", token)]),
-        }
-    }
+    let path = kind.collection_path(Some(&cluster.namespace));
+    let listed = cluster.for_each_item(&path, |mut object: Value| {
+        // The items of a list may lack their type.
+        object["apiVersion"] = kind.api_version().into();
+        object["kind"] = kind.kind.clone().into();
+        add(object);
+    });
+    listed.await
 }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use stoa_manifests::kinds::Task;
 use stoa_manifests::{storage, workload};
 
-use crate::cluster::{CliRequest, ClusterConnection, items};
+use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
 
 /// What mounts a claim.
@@ -197,8 +197,9 @@ pub(in crate::command) async fn list<K: Resource<DynamicType = ()> + Deserialize
     cluster: &ClusterConnection,
 ) -> CliResult<Vec<K>> {
     let path = K::url_path(&(), Some(&cluster.namespace));
-    match cluster.send(CliRequest::get(path)).await {
-        Ok(response) => Ok(items(response.value)),
+    let mut all = Vec::new();
+    match cluster.for_each_item(&path, |item| all.push(item)).await {
+        Ok(()) => Ok(all),
         // An import needs no permission for workloads.
         Err(error) if error.code() == Some(403) => Ok(Vec::new()),
         Err(error) => Err(cluster.to_cli_error(error)),

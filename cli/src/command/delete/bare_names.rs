@@ -1,5 +1,6 @@
 //! `stoa delete NAME...`: finds the kind of each name, and refuses to guess.
 
+use futures::TryStreamExt;
 use stoa_manifests::dependency::WorkKind;
 
 use crate::cluster::{ClusterConnection, decode};
@@ -7,6 +8,10 @@ use crate::command::{why, work};
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
 use crate::name::TargetName;
+use crate::selection::overlapped;
+
+/// The names that are looked up at once. Each is requested in several kinds.
+const SEARCHES_MAX: usize = 8;
 
 /// Returns `KIND/NAME` for each word, or fails before anything is deleted.
 pub(super) async fn qualify(
@@ -15,22 +20,20 @@ pub(super) async fn qualify(
     words: &[String],
     ignore_not_found: bool,
 ) -> CliResult<Vec<String>> {
-    let mut qualified = Vec::new();
-    for (position, word) in words.iter().enumerate() {
+    let searches = words.iter().enumerate().map(async |(position, word)| {
         if word.contains('/') {
-            qualified.push(word.clone());
-            continue;
+            return Ok(Some(word.clone()));
         }
         // In `delete taks align`, the first word is a mistyped kind.
         let may_be_kind = position == 0 && words.len() > 1;
+        let may_be_missing = ignore_not_found && !may_be_kind;
         match Box::pin(qualify_name(cluster, kinds, word)).await {
-            Ok(name) => qualified.push(name),
-            Err(error)
-                if error.code() == CliExitCode::NotFound && ignore_not_found && !may_be_kind => {}
-            Err(error) => return Err(error),
+            Err(error) if error.code() == CliExitCode::NotFound && may_be_missing => Ok(None),
+            result => result.map(Some),
         }
-    }
-    Ok(qualified)
+    });
+    let found: Vec<_> = overlapped(SEARCHES_MAX, searches).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
 }
 
 async fn qualify_name(cluster: &ClusterConnection, kinds: &Kinds, name: &str) -> CliResult<String> {

@@ -3,12 +3,14 @@
 use serde_json::Value;
 use stoa_client::ListWatchUpdate;
 
-use super::{Args, ResourceArg};
+use super::Args;
+use super::format::with_type_meta;
 use crate::cluster::{ACCEPT_TABLE, ClusterConnection, JSON};
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
-use crate::output::table::{self, TableStyle};
+use crate::output::table::{TableLayout, TableRow, TableStyle};
 use crate::output::{self, Grid};
+use crate::selection::ResourceArg;
 
 /// Prints the current objects and every change, until interrupted.
 pub(super) async fn run(
@@ -76,18 +78,20 @@ impl<'a> Printer<'a> {
             .as_array()
             .is_some_and(|columns| !columns.is_empty())
         {
-            self.columns = serde_json::json!({"columnDefinitions": table["columnDefinitions"]});
+            self.columns = table["columnDefinitions"].clone();
         }
-        let rows = table::rows(table, &self.columns, style);
-        if !self.header_printed && !self.args.no_headers && !rows.is_empty() {
-            self.grid.add_row(table::headings(&self.columns, style));
-            self.header_printed = true;
+        let layout = TableLayout::new(&self.columns, &[], style);
+        let rows = table["rows"].as_array().into_iter().flatten();
+        for row in rows.filter_map(|row| TableRow::new(row, style)) {
+            if !std::mem::replace(&mut self.header_printed, true) && !self.args.no_headers {
+                self.grid.add_row(layout.headings());
+            }
+            self.grid.add_row(layout.cells(row));
         }
-        rows.into_iter().for_each(|row| self.grid.add_row(row));
     }
 
     fn print_object(&mut self, object: &Value) -> CliResult {
-        let object = super::with_type_meta(object.clone(), &self.target.kind);
+        let object = with_type_meta(object.clone(), &self.target.kind);
         let Some(form) = &self.args.output else {
             return Ok(());
         };

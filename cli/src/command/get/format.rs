@@ -3,10 +3,11 @@
 use std::str::FromStr;
 
 use serde_json::Value;
-use stoa_manifests::jsonpath::JsonPathExpr;
+use stoa_manifests::jsonpath::{JsonPathExpr, LazyList};
 use stoa_manifests::resources::Milli;
 
 use crate::exit::{CliError, CliResult};
+use crate::kinds::DiscoveredKind;
 use crate::output::go_template::{GoTemplate, go_format};
 use crate::output::{self, Grid, OutputFormat};
 
@@ -80,29 +81,60 @@ impl GetFormat {
                 let rendered = template
                     .iter()
                     .try_for_each(|it| it.render(object, &mut text));
-                rendered.map_err(|e| CliError::new("the template failed").with_cause(e))?;
+                rendered.map_err(template_failure)?;
                 output::raw(&text)
             }
         }
     }
+
+    /// Like [`Self::print`], for a JSONPath or a Go template and a List that may be long.
+    pub(super) fn print_template(&self, list: LazyList<'_>) -> CliResult {
+        let mut text = Vec::new();
+        if let Self::Common(OutputFormat::JsonPath(template)) = self {
+            text = template.render_list(list)?.into_bytes();
+        } else if let Self::Template(Some(template)) = self {
+            let rendered = template.render_list(list, &mut text);
+            rendered.map_err(template_failure)?;
+        }
+        output::raw(&text)
+    }
 }
 
-/// Sorts items by a field of their objects. Those without the field come first.
-pub(super) fn sort_by<T>(
-    items: &mut [T],
-    path: &JsonPathExpr,
-    object: impl Fn(&T) -> &Value,
-) -> CliResult {
-    if !items.is_empty() && items.iter().all(|it| path.first(object(it)).is_none()) {
+fn template_failure(cause: String) -> CliError {
+    CliError::new("the template failed").with_cause(cause)
+}
+
+/// Adds `apiVersion` and `kind`, which list items omit.
+pub(super) fn with_type_meta(mut item: Value, kind: &DiscoveredKind) -> Value {
+    if item.is_object() && item["kind"].is_null() {
+        item["apiVersion"] = Value::String(kind.api_version());
+        item["kind"] = Value::String(kind.kind.clone());
+    }
+    item
+}
+
+/// The amount of a number or a quantity, or else a text.
+pub(super) type SortKey = (Option<i128>, Option<String>);
+
+/// Returns the object's place in the order of `--sort-by`, if it has that field.
+pub(super) fn sort_key(order: Option<&JsonPathExpr>, object: &Value) -> Option<SortKey> {
+    order?.first(object).map(key_of)
+}
+
+/// Returns the items in the order of `--sort-by`. Those without the field come first.
+pub(super) fn sorted<T>(
+    order: Option<&JsonPathExpr>,
+    mut items: Vec<(Option<SortKey>, T)>,
+) -> CliResult<Vec<T>> {
+    if order.is_some() && !items.is_empty() && items.iter().all(|(key, _)| key.is_none()) {
         return Err(CliError::new("no object has the field of --sort-by")
             .hint("`stoa explain KIND` lists the fields"));
     }
-    items.sort_by_cached_key(|it| path.first(object(it)).map(sort_key));
-    Ok(())
+    items.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(items.into_iter().map(|(_, item)| item).collect())
 }
 
-/// Orders numbers and quantities by value, and anything else as text.
-fn sort_key(value: &Value) -> (Option<i128>, Option<String>) {
+fn key_of(value: &Value) -> SortKey {
     let quantity = || Some(value.as_str()?.parse::<Milli>().ok()?.get().into());
     match value
         .as_f64()

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use stoa_client::ApiRequestError;
 use stoa_manifests::dependency::WorkKind;
 use stoa_manifests::derived::is_run_record;
 use stoa_manifests::kinds::Task;
@@ -12,7 +13,7 @@ use stoa_manifests::workload::is_array;
 
 use super::job_runs::{JobRuns, StartedRuns};
 use super::{Args, displaced};
-use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::command::history::RunOrigin;
 use crate::command::pod_choice::TaskArg;
 use crate::command::task_paths::{self, TaskPaths};
@@ -160,21 +161,20 @@ pub(super) async fn selected(
     Box::pin(warn_of_arrays(cluster, selector)).await;
     let paths =
         TaskPaths::collections(cluster).with(&with_query("", &[("labelSelector", selector)]));
-    let pods = task_paths::read(cluster, &paths.pod).await?;
-    let tasks = match pods {
-        Some(_) => task_paths::read(cluster, &paths.task).await?,
-        None => Some(cluster.fetch(CliRequest::get(paths.task)).await?),
-    };
-    let tasks = tasks
-        .into_iter()
-        .flat_map(items)
-        .map(|it| LogOwner::of_task(&it));
-    let pods = pods
-        .into_iter()
-        .flat_map(items)
-        .map(|it| LogOwner::of_pod(&it));
-    // A Pod replaces its Task, which does not know the default container.
-    let owners: BTreeMap<_, _> = tasks.chain(pods).map(|it| (it.name.clone(), it)).collect();
+    let mut owners = BTreeMap::new();
+    // A Pod is not replaced by its Task, which does not know the default container.
+    let mut add = |owner: LogOwner| _ = owners.entry(owner.name.clone()).or_insert(owner);
+    let pods = cluster.for_each_item(&paths.pod, |pod| add(LogOwner::of_pod(&pod)));
+    let pods = pods.await;
+    let tasks = cluster.for_each_item(&paths.task, |task| add(LogOwner::of_task(&task)));
+    let is_hidden = |error: &ApiRequestError| matches!(error.code(), Some(403 | 404));
+    match (pods, tasks.await) {
+        (Err(error), _) | (_, Err(error)) if !is_hidden(&error) => {
+            return Err(cluster.to_cli_error(error));
+        }
+        (Err(_), Err(error)) => return Err(cluster.to_cli_error(error)),
+        (Ok(()), _) | (_, Ok(())) => {}
+    }
     Ok(owners.values().flat_map(|owner| owner.logs(args)).collect())
 }
 

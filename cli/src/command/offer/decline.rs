@@ -10,6 +10,7 @@ use crate::cluster::{CliRequest, ClusterConnection};
 use crate::exit::{CliResult, PartialFailure};
 use crate::name::TargetName;
 use crate::output;
+use crate::selection::run_all;
 
 /// Flags of `offer decline`.
 #[derive(Debug, clap::Args)]
@@ -31,9 +32,10 @@ pub(super) async fn run(args: &Args, responder: &OfferResponder) -> CliResult {
         refuse_seconds: Some(responder.refuse_seconds),
     });
     let mut failure = PartialFailure::default();
-    for name in select(args, cluster).await? {
-        let request = CliRequest::post(responder.path(&name, "decline"), &body);
-        failure.check(match cluster.send(request).await {
+    let names = select(args, cluster).await?;
+    let declines = names.iter().map(async |name| {
+        let request = CliRequest::post(responder.path(name, "decline"), &body);
+        match cluster.send(request).await {
             Ok(response) => {
                 output::warn(&response.warnings);
                 responder.write.print(&response.value, "declined")
@@ -46,8 +48,9 @@ pub(super) async fn run(args: &Args, responder: &OfferResponder) -> CliResult {
                 &format!("decline {name}"),
                 &[],
             )),
-        });
-    }
+        }
+    });
+    run_all(declines, &mut failure).await;
     failure.result()
 }
 
