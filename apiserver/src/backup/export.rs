@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, VolumeObject};
 use stoa_manifests::storage::VOLUME_NAMESPACE;
 use stoa_objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
@@ -217,30 +216,30 @@ pub(super) fn namespace(
     if items.iter().all(|item| item.key != own) {
         return Err(SnapshotError::NoNamespace(name.to_owned()));
     }
-    let decoded = items
-        .iter()
-        .filter_map(|item| Some((keys::parse(&item.key)?, object::decode(item))));
-    let (definitions, mut objects): (Vec<_>, Vec<_>) =
-        decoded.partition(|(key, _)| key.group == CRD_GROUP);
+    let keyed = || {
+        let all = items.iter();
+        all.filter_map(|item| Some((keys::parse(&item.key)?, item)))
+    };
+    let definitions = keyed().filter(|(key, _)| key.group == CRD_GROUP);
+    let definitions = Vec::from_iter(definitions.map(|(_, item)| object::decode(item)));
     let mut wanted = Vec::new();
     for kind in kinds {
-        wanted.extend(resolve(kind, definitions.iter().map(|(_, crd)| crd))?);
+        wanted.extend(resolve(kind, definitions.iter())?);
     }
-    let volumes = objects
-        .iter()
-        .filter(|(key, _)| (key.group, key.plural) == (GROUP, "volumes"));
-    let agents: BTreeMap<&str, String> = volumes
-        .filter_map(|(key, volume)| {
-            Some((
-                key.name,
-                codec::from_value::<VolumeObject>(volume).ok()?.spec.agent,
-            ))
+    let agents: BTreeMap<&str, String> = keyed()
+        .filter(|(key, _)| (key.group, key.plural) == (GROUP, "volumes"))
+        .filter_map(|(key, item)| {
+            let volume: VolumeObject = object::decode_as(&item.value)?;
+            Some((key.name, volume.spec.agent))
         })
         .collect();
-    objects.retain(|(key, _)| key.namespace.is_none_or(|own| own == name));
-    objects.retain(|(key, _)| kinds.is_empty() || wanted.contains(&(key.group, key.plural)));
+
+    let objects = keyed()
+        .filter(|(key, _)| key.group != CRD_GROUP && key.namespace.is_none_or(|own| own == name))
+        .filter(|(key, _)| kinds.is_empty() || wanted.contains(&(key.group, key.plural)));
     let mut export = NamespaceExport::default();
-    for (key, mut object) in objects {
+    for (key, item) in objects {
+        let mut object = object::decode(item);
         let resource = (key.group, key.plural);
         if resource == ("", "persistentvolumeclaims")
             && let Some(agent) = object["spec"]["volumeName"]
