@@ -1,12 +1,18 @@
 //! HTTP and TLS: everything between a socket and the engine. It makes no decisions about objects.
 //!
-//! A request arrives through `transport/` (TLS, HTTP, connection limits). `pipeline.rs` gives it an
-//! id and an audit record, authenticates it with `auth/`, waits for a permit from
-//! `flow_control.rs`, and routes it to one of `handlers/`.
+//! A request arrives through `transport/` (TLS, HTTP, connection limits), and passes the layers of
+//! `pipeline.rs`. `routes.rs` selects its permission, which `authorize.rs` checks, and one of
+//! `handlers/`, which gets its arguments from `extract.rs`.
 
 pub(crate) mod transport;
 
 pub(crate) mod pipeline;
+
+pub(crate) mod routes;
+
+mod authorize;
+
+pub(crate) mod extract;
 
 pub(crate) mod auth;
 
@@ -26,7 +32,25 @@ pub(crate) mod archive_files;
 
 pub(crate) mod agent_conditions;
 
-pub(crate) mod expiries;
+pub(crate) mod chunk_files;
+
+pub(crate) mod console_prefetch;
+
+pub(crate) mod explanations;
+
+pub(crate) mod extension_states;
+
+pub(crate) mod metrics;
+
+pub(crate) mod options;
+
+pub(crate) mod process_stats;
+
+pub(crate) mod snapshot_status;
+
+pub(crate) mod store_txn;
+
+pub(crate) mod usage_collector;
 
 pub(crate) mod problem_counts;
 

@@ -6,6 +6,8 @@
 
 pub(crate) mod write;
 
+mod write_calls;
+
 pub(crate) mod commit;
 
 mod turns;
@@ -15,6 +17,8 @@ mod leader_turns;
 mod keyed_locks;
 
 pub(crate) mod launch_review;
+
+pub(crate) mod local_allocator;
 
 pub(crate) mod results;
 
@@ -29,6 +33,8 @@ mod version_conversion;
 pub(crate) mod data_keys;
 
 pub(crate) mod field_indexes;
+
+mod healthy_runs;
 
 mod non_pod_tasks;
 
@@ -47,8 +53,6 @@ pub(crate) mod unstored;
 use std::sync::Arc;
 use std::time::Duration;
 
-use results::CommittedResult;
-use stoa_manifests::bundle::Transaction;
 use stoa_objects::derived::Derived;
 use stoa_objects::keys;
 use stoa_objects::object::ResponseObject;
@@ -60,17 +64,14 @@ use stoa_registry::authorize::{AuthorizationMode, Authorizer};
 use stoa_registry::rbac::RbacIndex;
 use stoa_registry::read::{self, ReadRevision};
 use stoa_registry::service_ranges::ServiceRangeFlags;
-use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::vault::Vault;
-use stoa_registry::verbs::{self, scale, transaction};
-use stoa_registry::write::{WriteContext, check_read_owner};
+use stoa_registry::verbs::scale;
+use stoa_registry::write::check_read_owner;
 use stoa_store::{ReplicatedStore, StoreView};
-use write::WriteRequest;
 
-use self::parse::is_dry_run;
 pub(crate) use self::parse::{decode_transaction, parse};
 use crate::authn::revoked::RevocationList;
-use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
+use crate::call::{EngineReply, RequestVerb, ResourceCall};
 use crate::flow_control::current;
 
 /// Longest wait for a revision that this replica has not reached yet. Kubernetes waits as long.
@@ -78,12 +79,6 @@ const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// From this size on, a get waits for its turn.
 const LARGE_OBJECT_BYTES: usize = 64 << 10;
-
-/// Largest body of one object.
-pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
-
-/// Largest body of a transaction.
-pub(crate) const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// Serves resource calls. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -98,12 +93,13 @@ pub(crate) struct ApiEngine {
     field_indexes: Arc<field_indexes::FieldIndexCache>,
     /// A cache of its own, so that evictions in many namespaces do not displace the agents' indexes.
     label_indexes: Arc<field_indexes::FieldIndexCache>,
+    health: Arc<healthy_runs::HealthCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
     full_namespaces: FullNamespaces,
     local_turns: Arc<keyed_locks::FairKeyLocks>,
     pub(crate) leader_turns: Arc<leader_turns::LeaderTurns>,
     webhooks: webhooks::WebhookClient,
-    pub(crate) allocator: launch_review::LocalAllocator,
+    pub(crate) allocator: local_allocator::LocalAllocator,
     /// The ranges that this server stores when it leads.
     pub(crate) service_flags: ServiceRangeFlags,
 }
@@ -123,6 +119,7 @@ impl ApiEngine {
             revoked: Arc::default(),
             field_indexes: Arc::default(),
             label_indexes: Arc::default(),
+            health: Arc::default(),
             quota_locks: Arc::default(),
             full_namespaces: FullNamespaces::default(),
             local_turns: Arc::default(),
@@ -291,66 +288,6 @@ impl ApiEngine {
     async fn wait_for_revision(&self, revision: u64) -> Result<StoreView, StatusError> {
         let view = self.store.wait_revision(revision, REVISION_TIMEOUT).await;
         view.map_err(|too_new| StatusError::timeout_too_new(revision, too_new.current))
-    }
-
-    async fn write_one(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
-        let write = parse(call)?;
-        let request = WriteRequest {
-            dry_run: call.params.dry_run || is_dry_run(&write),
-            writes: std::slice::from_ref(&write),
-            ..WriteRequest::from_call(call)
-        };
-        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-            verbs::run(staged, &write, context).map(|result| vec![result])
-        };
-        let committed = self.write(&request, &plan).await?;
-        let one = committed.results.into_iter().next();
-        one.map(CommittedResult::reply)
-            .ok_or_else(|| StatusError::internal("a write has no result"))
-    }
-
-    /// Handles a transaction.
-    ///
-    /// # Errors
-    /// As for `call`; `details.causes[].field` names the operation or guard.
-    pub(crate) async fn transaction(
-        &self,
-        call: TransactionCall,
-    ) -> Result<EngineReply, StatusError> {
-        self.audited_transaction(call, |_, _| {}).await
-    }
-
-    /// Like [`Self::transaction`], but shows the decoded transaction to `audit` before any check.
-    pub(crate) async fn audited_transaction(
-        &self,
-        call: TransactionCall,
-        audit: impl FnOnce(&Transaction, &ResourceRegistry),
-    ) -> Result<EngineReply, StatusError> {
-        let (bundle, named) = decode_transaction(&call.user, &call.body, call.is_in_process)?;
-        let registry = self.registry();
-        audit(&bundle, &registry);
-        let validation = call.params.field_validation;
-        let parsed = transaction::plan(
-            bundle,
-            &registry,
-            validation,
-            &call.user,
-            &self.authorizer(),
-        )?;
-        let request = WriteRequest {
-            seed: named.unwrap_or(call.seed),
-            has_request_id: named.is_some(),
-            writes: &parsed.writes,
-            ..WriteRequest::from_transaction(&call)
-        };
-        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-            staged.may_omit_managed_fields = call
-                .params
-                .flag(stoa_client::transaction::OMIT_MANAGED_FIELDS);
-            transaction::run(staged, &parsed, context)
-        };
-        let committed = self.write(&request, &plan).await?;
-        Ok(committed.transaction_result())
     }
 }
 

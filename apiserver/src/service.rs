@@ -8,6 +8,7 @@ mod errors;
 mod expiry_events;
 mod leadership;
 mod listeners;
+mod options;
 mod pod_network;
 mod promotion;
 
@@ -17,150 +18,36 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use stoa_manifests::data_version::DataVersion;
-use stoa_manifests::kinds::pod_network::PodNetworkSpec;
 use stoa_manifests::token::JoinRole;
 use stoa_objects::user::User;
 use stoa_registry::data_version::stored_version;
-use stoa_registry::service_ranges::ServiceRangeFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient;
-use crate::edge::archive_files;
+pub use crate::edge::audit::Options as AuditOptions;
 use crate::edge::auth::cert_rotation::CertRotator;
-use crate::edge::auth::console_sessions;
-use crate::edge::auth::refusals;
+use crate::edge::auth::{console_sessions, refusals};
 use crate::edge::context::{ApiContext, leader_handler};
 use crate::edge::controller_health::ControllerMonitor;
-use crate::edge::handlers::explanations::ExplanationSource;
 use crate::edge::handlers::health::readiness_failure;
-use crate::edge::live;
+pub use crate::edge::options::{ApiLimits, ConsoleOptions};
 use crate::edge::outages::OutageMeter;
 use crate::edge::pipeline::ApiHandler;
-use crate::edge::snapshots::{self, SnapshotSchedule};
 use crate::edge::transport::agent_client::AgentProxy;
-use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
-use crate::edge::usage_history::{self, UsageHistoryHandle};
-use crate::engine::launch_review::{LaunchReviewer, ScoreSource};
+use crate::edge::usage_history::UsageHistoryHandle;
+use crate::edge::{archive_files, console_prefetch, snapshots, usage_collector};
+use crate::engine::local_allocator::{LaunchReviewer, ScoreSource};
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::migrations::{self, directory};
 use crate::pki::CaSet;
 use crate::reconcilers::StoreReconcilers;
 use cluster_mismatch::ClusterMismatchCheck;
-
-pub use crate::edge::audit::Options as AuditOptions;
-pub use crate::edge::context::ApiLimits;
-pub use crate::edge::handlers::console::ConsoleOptions;
 pub use errors::{ServerRunError, ServerStartError};
 pub use leadership::ServerLeadership;
+pub use options::{Options, ServerBootstrap};
 pub use pod_network::default_pod_network;
-
-/// How an empty replica finds its cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum ServerBootstrap {
-    /// It is the whole cluster; others may join later.
-    #[default]
-    Standalone,
-    /// A new cluster of these members, as names and peer `host:port`, including this one.
-    Initial(Vec<(String, String)>),
-    /// Join the cluster of a running server.
-    Join {
-        /// Its API, e.g. `https://host:7443`.
-        url: String,
-        /// A join token with the role `server`.
-        token: String,
-    },
-}
-
-/// The configuration of a server.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Unique name of the replica.
-    pub name: String,
-    /// The data directory.
-    pub data_dir: PathBuf,
-    /// The directory of the shared CA; `<data_dir>/pki` by default.
-    pub pki_dir: Option<PathBuf>,
-    /// The API's listen address; port 0 picks a free port.
-    pub listen: SocketAddr,
-    /// The listen address for other replicas; port 0 picks a free port.
-    pub peer_listen: SocketAddr,
-    /// The `host[:port]` at which others reach this host, if it differs from `listen`.
-    pub advertise: Option<String>,
-    /// The `host[:port]` of a load balancer in front of all servers, or `none` to remove it. The
-    /// cluster stores it.
-    pub load_balancer: Option<String>,
-    /// What to do with an empty data directory.
-    pub bootstrap: ServerBootstrap,
-    /// If true, a joining server stays a Raft learner.
-    pub learner: bool,
-    /// Additional subject alternative names for the server's certificate.
-    pub extra_sans: Vec<String>,
-    /// A certificate for the names that the server's own does not have.
-    pub cert_paths: Option<crate::pki::CertPaths>,
-    /// A file of static tokens, as `kube-apiserver --token-auth-file` reads it.
-    pub token_auth_file: Option<PathBuf>,
-    /// The OpenID Connect provider whose tokens are accepted.
-    pub oidc: Option<crate::OidcOptions>,
-    /// The issuer URL of service account tokens; must be the same on all replicas.
-    pub service_account_issuer: String,
-    /// Its other names and keys.
-    pub issuer_options: crate::authn::issuer::IssuerOptions,
-    /// The Pod range of a new cluster.
-    pub pod_network: PodNetworkSpec,
-    /// The ranges of cluster IPs and node ports.
-    pub service_flags: ServiceRangeFlags,
-    /// The web console.
-    pub console: ConsoleOptions,
-    /// The audit log; `None` disables it.
-    pub audit: Option<AuditOptions>,
-    /// Scheduled snapshots; `None` disables them.
-    pub snapshots: Option<SnapshotSchedule>,
-    /// The size limit of the usage history; `None` disables it.
-    pub usage_history_bytes: Option<u64>,
-    /// Computes the subresources `why` and `whatif`; `None` disables them.
-    pub explanations: Option<Arc<dyn ExplanationSource>>,
-    /// Plurals of the core kinds that are encrypted at rest.
-    pub encrypted_kinds: Vec<String>,
-    /// Size and time limits of the API.
-    pub limits: ApiLimits,
-    /// Size and time limits of the store.
-    pub store_limits: stoa_store::StoreLimits,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        let loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        Self {
-            name: "s1".to_owned(),
-            data_dir: PathBuf::from("stoa-data/s1"),
-            pki_dir: None,
-            listen: loopback(7443),
-            peer_listen: loopback(7444),
-            advertise: None,
-            load_balancer: None,
-            bootstrap: ServerBootstrap::Standalone,
-            learner: false,
-            extra_sans: Vec::new(),
-            cert_paths: None,
-            token_auth_file: None,
-            oidc: None,
-            service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
-            issuer_options: crate::authn::issuer::IssuerOptions::default(),
-            encrypted_kinds: vec!["secrets".to_owned()],
-            service_flags: ServiceRangeFlags::default(),
-            console: ConsoleOptions::default(),
-            audit: None,
-            snapshots: None,
-            usage_history_bytes: None,
-            explanations: None,
-            pod_network: default_pod_network(),
-            limits: ApiLimits::default(),
-            store_limits: stoa_store::StoreLimits::default(),
-        }
-    }
-}
 
 /// A started server; it serves once `run` is called.
 #[derive(Debug)]
@@ -214,10 +101,11 @@ impl Service {
             let outages = OutageMeter::open(&options.data_dir.join(boot::STORE_DIR));
             store.set_leader_handler(leader_handler(&engine, outages.clone()));
             let audit = options.audit.clone().map(boot::audit).transpose()?;
+            let authenticator = boot::authenticator(&options, &identity, &engine)?;
             let context = ApiContext::new(
                 engine,
                 hub,
-                boot::authenticator(&options, &identity)?,
+                authenticator,
                 bound.api_address.clone(),
                 options.limits.clone(),
                 agents,
@@ -234,7 +122,7 @@ impl Service {
             let tls = Arc::new(boot::api_tls(&options, &identity.tls, &context)?);
             let mismatch = ClusterMismatchCheck::new(options.bootstrap, identity.tls.client()?);
             let cert_rotator = CertRotator::new(
-                Arc::clone(&context),
+                Arc::clone(&context.authenticator),
                 identity.files,
                 identity.tls,
                 identity.saved.as_ref(),
@@ -292,26 +180,27 @@ impl Service {
             let announcement = tokio::spawn(migrations::announce(engine.clone()));
             let ca = &self.context.cas;
             let mismatch = tokio::spawn(self.mismatch.run(engine.store().clone()));
-            let issuer = Arc::clone(&self.context.authenticator.issuer);
+            let authenticator = &self.context.authenticator;
+            let issuer = Arc::clone(&authenticator.issuer);
             let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);
             let changes = ca.changes();
             let reconcilers =
                 tokio::spawn(leadership::reconcile(reconcilers, self.leadership, changes));
             let expiry_events = tokio::spawn(expiry_events::run(Arc::clone(&self.context)));
-            let refusals = tokio::spawn(refusals::report(Arc::clone(&self.context)));
+            let refusals = tokio::spawn(refusals::report(Arc::clone(authenticator)));
             let cert_rotator = tokio::spawn(self.cert_rotator.run());
             let reauthorizer = self.context.reauthorizer.clone();
-            let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(&self.context)));
+            let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(authenticator)));
             let cluster_metrics = self.context.metrics.cluster.clone();
             let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
             let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
-            let prefetch = tokio::spawn(live::prefetch::run(Arc::clone(&self.context)));
+            let prefetch = tokio::spawn(console_prefetch::run(Arc::clone(&self.context)));
             let outages = tokio::spawn(self.outages.run(engine.store().clone()));
             let controllers = self.context.controllers.clone();
             let timeout = self.context.limits.controller_timeout;
             let controllers = tokio::spawn(controllers.run(engine.store().clone(), timeout));
             let snapshots = tokio::spawn(snapshots::run(Arc::clone(&self.context)));
-            usage_history::spawn_collector(&self.context);
+            usage_collector::spawn_collector(&self.context);
             archive_files::spawn_sync(&self.context);
             let mut listener = tokio::spawn(self.listener.run(stop.clone()));
             let mut store = tokio::spawn(self.store.run(store_stop.clone()));
@@ -370,7 +259,7 @@ impl Handle {
     /// A client inside the process, without socket or TLS, that acts as the controllers.
     #[must_use]
     pub fn client(&self) -> kube::Client {
-        InProcessClient::client(self.api.clone(), User::controllers())
+        self.api.client(User::controllers())
     }
 
     /// Returns an in-process client that acts as this user in these groups, with their permissions.
@@ -381,7 +270,7 @@ impl Handle {
             groups: groups.to_vec(),
             ..User::default()
         };
-        InProcessClient::client(self.api.clone(), user.authenticated())
+        self.api.client(user.authenticated())
     }
 
     /// Subscribes to the leadership as this replica knows it.

@@ -8,6 +8,8 @@ mod failures;
 
 mod admission;
 
+mod response;
+
 use serde_json::{Map, Value, json};
 use stoa_store::TxnError;
 

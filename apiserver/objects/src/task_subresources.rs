@@ -1,8 +1,8 @@
 //! The task subresources that the task's agent serves: `log`, `sockets`, `exec`, `attach` and
 //! `portforward`.
 //!
-//! A new one needs an entry here and a route with the same name in the agent's HTTP server. The
-//! default roles that grant it are in `apiserver/src/bootstrap/roles.rs`.
+//! A new one needs an entry here, and a route with the same name in `apiserver/src/edge/routes.rs` and
+//! in the agent's HTTP server. The default roles that grant it are in `apiserver/src/bootstrap/roles.rs`.
 
 /// A subresource for which the agent streams a response, such as `GET …/tasks/NAME/log`.
 #[derive(Debug)]

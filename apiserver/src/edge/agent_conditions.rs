@@ -11,14 +11,14 @@ use stoa_objects::status::StatusError;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
 
-use super::context::ApiContext;
 use crate::ambient;
+use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
 
 /// Sets a condition to True with this reason and message, or else to False. The caller's next
 /// occasion repeats a write that has failed.
 pub(crate) async fn write(
-    context: &ApiContext,
+    engine: &ApiEngine,
     agent: &str,
     kind: &str,
     problem: Option<(&str, String)>,
@@ -47,7 +47,7 @@ pub(crate) async fn write(
         Ok(Vec::new())
     };
     let request = WriteRequest::internal(ambient::now(), ambient::seed());
-    let _is_repeated = Box::pin(context.engine.write(&request, &plan)).await;
+    let _is_repeated = Box::pin(engine.write(&request, &plan)).await;
 }
 
 pub(crate) fn agent_key(agent: &str) -> Bytes {

@@ -2,9 +2,13 @@
 //! server.
 
 pub(crate) mod access_grant;
+pub(crate) mod agent_cas;
+pub(crate) mod agent_names;
+pub(crate) mod authenticator;
 pub(crate) mod browser_checks;
 pub(crate) mod cert_rotation;
 pub(crate) mod console_sessions;
+pub(crate) mod expiries;
 pub(crate) mod header_checks;
 pub(crate) mod join_tokens;
 pub(crate) mod oidc;

@@ -1,4 +1,4 @@
-//! The state shared by all request handlers, and the API's limits.
+//! The state shared by all request handlers.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use stoa_client::rate_limit::TokenRate;
 use stoa_manifests::codec;
-use stoa_manifests::wire::HeartbeatAges;
+use stoa_manifests::wire::{HeartbeatAges, MesosAccessRequest, MesosAccessResponse};
 use stoa_objects::derived::Derived;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
@@ -17,26 +18,25 @@ use stoa_store::{LeaderHandler, ReplicatedStore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::archive_files::{ArchiveFiles, images, uploads};
 use super::audit::Audit;
+use super::auth::authenticator::Authenticator;
 use super::auth::reauthorizer::Reauthorizer;
-use super::auth::token_auth::TokenAuthenticator;
+use super::chunk_files::{ArchiveFiles, IMAGES, UPLOADS};
 use super::controller_health::ControllerHealth;
 use super::documents::Documents;
-use super::expiries::CredentialExpiries;
-use super::handlers::console::ConsoleOptions;
-use super::handlers::explanations::{ExplanationRoutes, ExplanationSource};
-use super::handlers::mesos_access::MesosAccessFn;
-use super::handlers::metrics::ApiMetrics;
+use super::explanations::{ExplanationRoutes, ExplanationSource};
+use super::extension_states::ExtensionStates;
 use super::live::LiveState;
+use super::metrics::ApiMetrics;
+use super::options::{ApiLimits, ConsoleOptions};
 use super::outages::OutageMeter;
 use super::problem_counts::ProblemCountCache;
+use super::snapshot_status::SnapshotState;
 use super::throttles::ThrottleRates;
 use super::transport::agent_client::AgentProxy;
+use super::transport::in_process_client::ApiService;
 use super::transport::request_body::BodyReader;
 use super::usage_history::UsageHistoryHandle;
-use crate::ambient;
-use crate::edge::snapshots::status::SnapshotState;
 use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
 use crate::flow_control::{FlowControl, RequestLimiter, RequestWork};
@@ -46,74 +46,15 @@ use crate::load_balancer::LoadBalancerAddress;
 use crate::members;
 use crate::pki::CaSet;
 
-/// Limits of size, number and time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiLimits {
-    /// Largest body of a request, as in Kubernetes.
-    pub body_bytes: usize,
-    /// Largest body of a transaction.
-    pub transaction_bytes: usize,
-    /// Maximum number of connections. Further ones wait in the accept queue.
-    pub connections: usize,
-    /// Maximum number of unauthenticated connections from one address. Further ones are closed.
-    pub unauthenticated: usize,
-    /// Maximum number of requests in flight (watches and logs excluded), in total and per user, and
-    /// the queue lengths. Further requests get 429.
-    pub requests: FairQueueLimits,
-    /// How long a request may wait in the queue.
-    pub queue_timeout: Duration,
-    /// Maximum number of open watches.
-    pub watches: usize,
-    /// Maximum number of open watches per user.
-    pub user_watches: usize,
-    /// How many requests a user may send per second; none: no limit.
-    pub rate: Option<TokenRate>,
-    /// Time limit for a TLS handshake.
-    pub handshake_timeout: Duration,
-    /// Time limit for a request's headers. Also the idle timeout of a connection, and how long a
-    /// client may go without reading its response.
-    pub header_timeout: Duration,
-    /// Time limit for the body of a request.
-    pub body_timeout: Duration,
-    /// Time limit for every request, except watches and logs.
-    pub request_timeout: Duration,
-    /// How long open connections may continue at shutdown.
-    pub drain_timeout: Duration,
-    /// How long the leader's controllers may not run before it transfers the leadership. It must be
-    /// longer than their start in a large cluster.
-    pub controller_timeout: Duration,
-}
-
-impl Default for ApiLimits {
-    fn default() -> Self {
-        Self {
-            body_bytes: 3 << 20,
-            transaction_bytes: 16 << 20,
-            // Ten thousand agents hold two connections each, or three if they keep a tunnel open.
-            connections: 32_768,
-            // An eighth of all connections. Even if thousands of agents behind one address connect
-            // at once, they are unauthenticated only during the handshake.
-            unauthenticated: 4_096,
-            // More concurrent requests only slow each other down. The others wait in a fair queue.
-            requests: FairQueueLimits {
-                permits: 768,
-                flow_permits: 512,
-                waiting: 16_384,
-                flow_waiting: 2_048,
-            },
-            queue_timeout: Duration::from_secs(15),
-            watches: 200_000,
-            user_watches: 20_000,
-            rate: None,
-            handshake_timeout: Duration::from_secs(10),
-            header_timeout: Duration::from_secs(60),
-            body_timeout: Duration::from_secs(30),
-            request_timeout: Duration::from_secs(60),
-            drain_timeout: Duration::from_secs(5),
-            controller_timeout: Duration::from_secs(60),
-        }
-    }
-}
+/// Decides on a client, given the agent's name and the client's `Authorization` header. Fails if the
+/// credentials cannot be verified right now.
+pub type MesosAccessFn = dyn Fn(
+        String,
+        Option<String>,
+        MesosAccessRequest,
+    ) -> BoxFuture<'static, Result<MesosAccessResponse, String>>
+    + Send
+    + Sync;
 
 /// The limits of watches. A watch never waits: it is accepted or gets 429.
 fn watch_limits(limits: &ApiLimits) -> FairQueueLimits {
@@ -131,7 +72,7 @@ pub(crate) struct ApiContext {
     pub(crate) engine: ApiEngine,
     pub(crate) hub: WatchHub,
     pub(crate) cas: CaSet,
-    pub(crate) authenticator: TokenAuthenticator,
+    pub(crate) authenticator: Arc<Authenticator>,
     /// `host:port` at which clients reach this server.
     pub(crate) address: String,
     pub(crate) limits: ApiLimits,
@@ -150,6 +91,8 @@ pub(crate) struct ApiContext {
     pub(crate) console: ConsoleOptions,
     /// Weak, because the function holds a client of this server.
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
+    /// For handlers that are clients of this server. Weak, because it holds this context.
+    pub(crate) api: OnceLock<Weak<ApiService>>,
     pub(crate) snapshots: SnapshotState,
     pub(crate) image_files: Arc<ArchiveFiles>,
     pub(crate) upload_files: Arc<ArchiveFiles>,
@@ -157,9 +100,8 @@ pub(crate) struct ApiContext {
     /// Unset if the history is disabled.
     pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
     pub(crate) explanations: Option<ExplanationRoutes>,
-    pub(crate) expiries: CredentialExpiries,
     pub(crate) problem_counts: ProblemCountCache,
-    pub(crate) extensions: super::handlers::aggregation::ExtensionStates,
+    pub(crate) extensions: ExtensionStates,
     /// Held during the renewal of a Node's Lease.
     pub(crate) lease_renewal: Arc<tokio::sync::Mutex<()>>,
     documents: Mutex<Option<Arc<Documents>>>,
@@ -170,7 +112,7 @@ impl ApiContext {
     pub(crate) fn new(
         engine: ApiEngine,
         hub: WatchHub,
-        authenticator: TokenAuthenticator,
+        authenticator: Authenticator,
         address: String,
         limits: ApiLimits,
         agents: AgentProxy,
@@ -180,7 +122,7 @@ impl ApiContext {
             engine,
             hub,
             cas: authenticator.cas.clone(),
-            authenticator,
+            authenticator: Arc::new(authenticator),
             address,
             audit,
             flows: FlowControl::new(limits.requests, limits.queue_timeout),
@@ -196,16 +138,16 @@ impl ApiContext {
             controllers: ControllerHealth::default(),
             console: ConsoleOptions::default(),
             mesos_access: OnceLock::new(),
+            api: OnceLock::new(),
             usage_history: OnceLock::new(),
             snapshots: SnapshotState::default(),
-            image_files: ArchiveFiles::new(PathBuf::new(), &images::POLICY),
-            upload_files: ArchiveFiles::new(PathBuf::new(), &uploads::POLICY),
+            image_files: ArchiveFiles::new(PathBuf::new(), &IMAGES),
+            upload_files: ArchiveFiles::new(PathBuf::new(), &UPLOADS),
             uploads: Derived::default(),
             explanations: None,
-            expiries: CredentialExpiries::default(),
             problem_counts: ProblemCountCache::default(),
             lease_renewal: Arc::default(),
-            extensions: Default::default(),
+            extensions: ExtensionStates::default(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }
@@ -214,8 +156,8 @@ impl ApiContext {
     /// Sets the data directory whose disk usage and certificates the metrics report, and which
     /// holds the archives of images and the chunks of Uploads.
     pub(crate) fn with_data_dir(mut self, data_dir: PathBuf) -> Self {
-        self.image_files = ArchiveFiles::new(data_dir.join("image-archives"), &images::POLICY);
-        self.upload_files = ArchiveFiles::new(data_dir.join("uploads"), &uploads::POLICY);
+        self.image_files = ArchiveFiles::new(data_dir.join("image-archives"), &IMAGES);
+        self.upload_files = ArchiveFiles::new(data_dir.join("uploads"), &UPLOADS);
         self.metrics.data_dir = data_dir;
         self
     }
@@ -247,7 +189,7 @@ impl ApiContext {
         user: &User,
         (verb, resource): (&'static str, &str),
     ) -> Result<Arc<RequestWork>, StatusError> {
-        let throttle = super::throttles::requests_per_second(self, user);
+        let throttle = super::throttles::requests_per_second(&self.throttles, self.store(), user);
         let throttle = throttle.map(|rate| TokenRate::per_second(rate, rate.saturating_mul(2)));
         let general = if resource.is_empty() {
             None
@@ -263,11 +205,6 @@ impl ApiContext {
 
     pub(crate) fn store(&self) -> &ReplicatedStore {
         self.engine.store()
-    }
-
-    /// Whether this server's clock agrees with the other servers', and with its own past.
-    pub(crate) fn is_clock_trusted(&self) -> bool {
-        !self.store().is_clock_skewed() && self.cas.clock.issue_time(ambient::now_s()).is_ok()
     }
 
     /// Returns the `host:port` to hand to clients: the load balancer's, or else this server's.

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use stoa_manifests::codec;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
-
-use super::context::ApiContext;
-use super::handlers::explanations;
 
 /// How long a reader waits for new counts before it takes the last ones.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -51,27 +49,29 @@ impl Default for ProblemCountCache {
     }
 }
 
-/// Returns the latest counts. Only a reader causes a count, so a cluster without one does no work.
-pub(crate) async fn current(context: &Arc<ApiContext>) -> Vec<ProblemCount> {
-    let cache = &context.problem_counts;
-    if let Ok(mut due) = Arc::clone(&cache.due).try_lock_owned()
-        && *due <= Instant::now()
-    {
-        let context = Arc::clone(context);
-        let counting = tokio::spawn(async move {
-            let started = Instant::now();
-            let counts = count(&context).await;
-            context.problem_counts.latest.send_replace(counts);
-            let pause = started.elapsed().saturating_mul(PAUSE_FACTOR);
-            *due = Instant::now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
-        });
-        tokio::time::timeout(WAIT_MAX, counting).await.ok();
+impl ProblemCountCache {
+    /// Returns the latest counts. Only a reader causes a count, so a cluster without one does no work.
+    pub(crate) async fn current(
+        &self,
+        count: impl Future<Output = Option<Value>> + Send + 'static,
+    ) -> Vec<ProblemCount> {
+        if let Ok(mut due) = Arc::clone(&self.due).try_lock_owned()
+            && *due <= Instant::now()
+        {
+            let latest = self.latest.clone();
+            let counting = tokio::spawn(async move {
+                let started = Instant::now();
+                latest.send_replace(decode(count.await));
+                let pause = started.elapsed().saturating_mul(PAUSE_FACTOR);
+                *due = Instant::now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
+            });
+            tokio::time::timeout(WAIT_MAX, counting).await.ok();
+        }
+        self.latest.borrow().clone()
     }
-    cache.latest.borrow().clone()
 }
 
-async fn count(context: &Arc<ApiContext>) -> Vec<ProblemCount> {
-    let body = explanations::count_problems(context).await;
+fn decode(body: Option<Value>) -> Vec<ProblemCount> {
     // No counts would look like a healthy cluster.
     body.and_then(|body| codec::from_value(&body).ok())
         .unwrap_or_else(|| {

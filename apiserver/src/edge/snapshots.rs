@@ -4,9 +4,7 @@
 mod copy;
 mod directory;
 pub(crate) mod keys;
-pub(crate) mod status;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,23 +28,6 @@ const CA_CHANGE_DELAY: Duration = Duration::from_secs(10);
 
 /// A tenth of another thread's CPU share. With less, a busy server would never finish a snapshot.
 const NICENESS: i32 = 10;
-
-/// The configuration of scheduled snapshots.
-#[derive(Clone, Debug)]
-pub struct SnapshotSchedule {
-    /// The time between two snapshots; at least a second.
-    pub interval: Duration,
-    /// Their directory.
-    pub dir: PathBuf,
-    /// How many to keep.
-    pub retain: usize,
-    /// The limit on their total size, including the one that is being written.
-    pub bytes_max: u64,
-    /// A shell command that copies the file `$1` off the host.
-    pub copy_command: Option<String>,
-    /// The command is killed after this time.
-    pub copy_timeout: Duration,
-}
 
 /// Keeps the backup key's file current, and follows the schedule. Runs until it is dropped.
 pub(crate) async fn run(context: Arc<ApiContext>) {
@@ -128,7 +109,7 @@ async fn save(context: &ApiContext, dir: &SnapshotDir) -> Result<SnapshotFile, S
     let taken = ambient::now();
     let backup = context.store().backup();
     let attachment = keys::attachment(context, &key)?;
-    let is_clock_trusted = context.is_clock_trusted();
+    let is_clock_trusted = context.authenticator.is_clock_trusted();
     dir.in_background(move |dir, cancel| {
         dir.save(backup, attachment, (taken, is_clock_trusted), cancel)
     })

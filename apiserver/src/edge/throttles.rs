@@ -5,25 +5,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stoa_manifests::kinds::{GROUP, Throttle, ThrottleSpec};
-use stoa_objects::derived::{Derive, KeyRevision};
+use stoa_objects::derived::{Derive, Derived, KeyRevision};
 use stoa_objects::user::User;
 use stoa_objects::{keys, object};
 use stoa_registry::authorize::{Authorizer, is_superuser};
-use stoa_store::KvItem;
-
-use super::context::ApiContext;
+use stoa_store::{KvItem, ReplicatedStore};
 
 /// Requests per second, by user.
 #[derive(Debug)]
 pub(crate) struct ThrottleRates(pub(crate) BTreeMap<String, u32>);
 
 /// Returns the user's limit, which is at least 1.
-pub(crate) fn requests_per_second(context: &ApiContext, user: &User) -> Option<u32> {
+pub(crate) fn requests_per_second(
+    rates: &Derived<ThrottleRates>,
+    store: &ReplicatedStore,
+    user: &User,
+) -> Option<u32> {
     // An administrator must be able to delete any Throttle, and an agent to send its heartbeats.
     if is_superuser(user) || Authorizer::is_hard_wired(user) {
         return None;
     }
-    let rates = context.throttles.at(&context.store().view());
+    let rates = rates.at(&store.view());
     rates.0.get(&user.name).copied()
 }
 

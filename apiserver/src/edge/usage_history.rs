@@ -1,8 +1,7 @@
-//! This replica's usage history: the thread that owns its files, and the collector that feeds it.
+//! This replica's usage history: the thread that owns its files. `usage_collector.rs` feeds it.
 //!
 //! Every replica records by itself, so a change of leader does not concern the history (decision 045).
 
-mod collector;
 mod metered;
 
 use std::path::Path;
@@ -12,8 +11,7 @@ use stoa_objects::status::StatusError;
 use stoa_usage_history::{UsageHistory, UsageInterval, UsageQuery, UsageWorker};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-pub(crate) use collector::spawn_collector;
-pub(crate) use metered::namespace_uid;
+pub(crate) use metered::{ClusterMeter, namespace_uid};
 
 /// Jobs that wait for the thread.
 const JOBS_MAX: usize = 16;
@@ -50,7 +48,7 @@ impl UsageHistoryHandle {
     }
 
     /// An interval that cannot be queued or written is a gap, which the coverage shows.
-    fn record(&self, interval: UsageInterval) {
+    pub(crate) fn record(&self, interval: UsageInterval) {
         let job = move |worker: &mut UsageWorker| _ = worker.record(&interval);
         _ = self.jobs.try_send(Box::new(job));
     }

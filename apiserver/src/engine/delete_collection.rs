@@ -10,11 +10,11 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::collection::{self, DeleteCollectionRequest};
 use stoa_registry::write::{Options, WriteContext};
 
+use super::ApiEngine;
 use super::list::loaded_bytes_max;
-use super::parse::parse_body;
+use super::parse::{BODY_BYTES_MAX, parse_body};
 use super::version_conversion::normalized_item;
 use super::write::{CONFLICT_TIMEOUT, WriteRequest};
-use super::{ApiEngine, BODY_BYTES_MAX};
 use crate::ambient;
 use crate::call::{EngineReply, ResourceCall};
 use crate::flow_control::current;

@@ -12,8 +12,13 @@ use stoa_registry::ids;
 use stoa_registry::verbs::{self, apply, patch, transaction};
 use stoa_registry::write::{ObjectWrite, Options, WriteAction};
 
-use super::{BODY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use crate::call::{RequestVerb, ResourceCall};
+
+/// Largest body of one object.
+pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
+
+/// Largest body of a transaction.
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the transaction of a request, and the seed that its request id gives it.
 pub(crate) fn decode_transaction(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use stoa_objects::user::{RequestAttributes, User};
 
 use super::Handle;
-use crate::edge::handlers::mesos_access::MesosAccessFn;
+use crate::edge::context::MesosAccessFn;
 
 impl Handle {
     /// Whether a user in these groups may use `verb` on objects of `stoa.dev`, by the roles that this replica knows
@@ -34,7 +34,7 @@ impl Handle {
             name: name.to_owned(),
             ..RequestAttributes::default()
         };
-        let authorizer = self.api.authorizer();
+        let authorizer = self.api.context().engine.authorizer();
         authorizer
             .allow_reason(&user.authenticated(), &attributes)
             .is_some()

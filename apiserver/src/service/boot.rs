@@ -22,17 +22,17 @@ use crate::authn::jws::Signer;
 use crate::backup::KeyDirs;
 use crate::clock_record::{ClockBehind, ClockRecord};
 use crate::edge::audit::Audit;
+use crate::edge::auth::authenticator::Authenticator;
 use crate::edge::auth::cert_rotation::signers;
 use crate::edge::auth::oidc::OidcVerifier;
-use crate::edge::auth::token_auth::TokenAuthenticator;
 use crate::edge::auth::token_file::TokenFile;
 use crate::edge::context::ApiContext;
-use crate::edge::snapshots::status::SnapshotState;
+use crate::edge::snapshot_status::SnapshotState;
 use crate::edge::transport::join_client;
-use crate::pki::CertFiles;
+use crate::engine::ApiEngine;
 use crate::pki::{
-    self, CaSet, CertAndKey, ClusterCa, CredentialFiles, PkiError, ROOT_KEYS_FILE, ReloadableTls,
-    TrustState, token_lifetime_s,
+    self, CaSet, CertAndKey, CertFiles, ClusterCa, CredentialFiles, PkiError, ROOT_KEYS_FILE,
+    ReloadableTls, TrustState, token_lifetime_s,
 };
 
 /// The server's trusted CAs and certificate, and how its store bootstraps.
@@ -181,11 +181,11 @@ pub(super) fn vault(
     missing.map(|()| vault)
 }
 
-/// Creates the token authenticator.
 pub(super) fn authenticator(
     options: &Options,
     identity: &ServerIdentity,
-) -> Result<TokenAuthenticator, ServerStartError> {
+    engine: &ApiEngine,
+) -> Result<Authenticator, ServerStartError> {
     let trust = &identity.trust;
     let file = options.token_auth_file.clone().map(|path| {
         let unusable = |error| {
@@ -197,7 +197,8 @@ pub(super) fn authenticator(
     let issuer = Issuer::new(url, Signer::from_pkcs8(&trust.issuing.key_der()?))
         .with_options(options.issuer_options.clone());
     issuer.replace_keys(signers(trust)?, trust.retired.clone());
-    let mut authenticator = TokenAuthenticator::new(
+    let mut authenticator = Authenticator::new(
+        engine.clone(),
         trust.clone().into(),
         issuer,
         file.transpose()?,
@@ -424,7 +425,7 @@ pub(super) fn api_tls(
     if let Some(paths) = options.cert_paths.clone() {
         let files = CertFiles::open(paths, tls.clone()).map_err(ServerStartError::Invalid)?;
         let files = Arc::new(files);
-        context.expiries.set_files(Arc::clone(&files));
+        context.authenticator.expiries.set_files(Arc::clone(&files));
         config.cert_resolver = files;
     }
     Ok(config)

@@ -18,8 +18,8 @@ use stoa_registry::service_ranges::API_SERVICE;
 use crate::ambient;
 use crate::call::RequestVerb;
 use crate::credential_expiry::{CredentialOwner, EndingCredential};
+use crate::edge::auth::expiries;
 use crate::edge::context::ApiContext;
-use crate::edge::expiries;
 use crate::engine::ApiEngine;
 use crate::reconcilers::put;
 
@@ -33,7 +33,7 @@ const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_mins(30);
 pub(super) async fn run(context: Arc<ApiContext>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let ending = expiries::ending(&context, ambient::now_s());
+        let ending = expiries::ending(&context.authenticator, ambient::now_s());
         emit(&context.engine, &ending, ambient::now()).await;
     }
 }

@@ -1,28 +1,14 @@
 //! The archives of `stoa image load`. The store has their names, and a chunk is named by its number.
 
-use std::time::Duration;
-
 use stoa_manifests::codec;
 use stoa_manifests::wire::ArchivedImage;
 use uuid::Uuid;
 
-use super::{ArchivePolicy, ChunkFile, WantedArchive};
+use crate::edge::chunk_files::{ChunkFile, WantedArchive};
 use crate::edge::context::ApiContext;
 
 /// The prefix of the store keys of the names.
 pub(crate) const PREFIX: &str = "/archived-images/";
-
-/// 16 GiB. A registry serves more than that better.
-pub(crate) const CHUNKS_MAX: u64 = 8_192;
-
-pub(crate) static POLICY: ArchivePolicy = ArchivePolicy {
-    what: "the archives of loaded images",
-    free_gib_min: 2,
-    chunks_max: Some(CHUNKS_MAX),
-    // Agents unpack an archive before it is named.
-    grace: Duration::from_secs(900),
-    wanted,
-};
 
 pub(crate) fn chunk_file(archive: Uuid, index: u64) -> ChunkFile {
     ChunkFile {
@@ -52,7 +38,7 @@ pub(crate) fn version(context: &ApiContext) -> String {
     }
 }
 
-fn wanted(context: &ApiContext) -> Vec<WantedArchive> {
+pub(super) fn wanted(context: &ApiContext) -> Vec<WantedArchive> {
     let archives = list(context).into_iter().filter_map(|image| {
         let archive = image.archive.parse().ok()?;
         let first = ArchivedImage::chunk_path(&image.archive, 0);

@@ -3,7 +3,6 @@
 //! Each user has an archive in each namespace. So nobody gets, or learns of, a chunk that she has not sent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -17,18 +16,9 @@ use stoa_registry::uploads::sha256;
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
-use super::{ArchivePolicy, ChunkFile, WantedArchive, from_peers};
+use super::from_peers;
+use crate::edge::chunk_files::{ChunkFile, WantedArchive};
 use crate::edge::context::ApiContext;
-
-pub(crate) static POLICY: ArchivePolicy = ArchivePolicy {
-    what: "the chunks of uploads",
-    // More than for images, so that tenants cannot keep an administrator from loading one.
-    free_gib_min: 3,
-    chunks_max: None,
-    // An Upload exists before its chunks. With a grace period, deleting Uploads would evade the quota.
-    grace: Duration::ZERO,
-    wanted,
-};
 
 /// The chunks of one Upload, on all servers.
 #[derive(Clone, Copy, Debug)]
@@ -213,7 +203,7 @@ impl<'a> ChunkCensus<'a> {
     }
 }
 
-fn wanted(context: &ApiContext) -> Vec<WantedArchive> {
+pub(super) fn wanted(context: &ApiContext) -> Vec<WantedArchive> {
     let index = context.uploads.at(&context.store().view());
     let archives = index.iter().map(|upload| {
         let chunks = UploadChunks::new(context, upload);

@@ -12,14 +12,13 @@ use stoa_objects::user::{RequestAttributes, User};
 use stoa_registry::authorize::Authorizer;
 use stoa_store::StoreView;
 
-use super::{console_sessions, restored, token_auth};
+use super::authenticator::Authenticator;
+use super::{agent_names, restored, token_auth};
 use crate::ambient;
 use crate::authn::ISSUE_SKEW_S;
 use crate::authn::session::{
     ConsoleSession, ParentCredential, RenewableToken, SessionParent, SessionRecord, SessionStage,
 };
-use crate::edge::context::ApiContext;
-use crate::edge::handlers::join;
 use crate::impersonation::Impersonation;
 use crate::pki::CertIdentity;
 
@@ -188,7 +187,7 @@ impl Authentication {
         if let Some(HoldingSession { stage, session, .. }) = self.session.as_deref() {
             let exists = state.view.revision_of(&stage.key(&session.name)).is_some();
             // Revoking a user also ends the sessions that impersonate them.
-            let revoked = state.context.engine.revoked();
+            let revoked = state.authenticator.engine.revoked();
             let is_revoked =
                 revoked.revokes_token(None, &session.user, Some(session.created_s()), state.now_s);
             // A session that began while the clock was ahead would last for years.
@@ -196,9 +195,9 @@ impl Authentication {
                 ..session.expires_s())
                 .contains(&state.now_s);
             // It may have ended after the snapshot, and signing in again costs little.
-            let is_restored = restored::is_older(state.context, session.created_s());
+            let is_restored = restored::is_older(state.authenticator, session.created_s());
             if !exists || is_revoked || !is_current || is_restored {
-                return Err(console_sessions::ended_session());
+                return Err(ended_session());
             }
         }
         let user = self.credential_user(state)?;
@@ -214,19 +213,19 @@ impl Authentication {
             Credential::Anonymous => Err(StatusError::unauthorized()),
             Credential::InProcess => Ok(User::controllers()),
             Credential::Certificate(certificate) => {
-                check_certificate(state.context, certificate, state.now_s)?;
-                join::recheck_name(&state.view, certificate)?;
+                check_certificate(state.authenticator, certificate, state.now_s)?;
+                agent_names::recheck_name(&state.view, certificate)?;
                 Ok(certificate.user.clone())
             }
             Credential::Token(token, _) => {
-                let verified = token_auth::reverify(state.context, token)?;
+                let verified = token_auth::reverify(state.authenticator, token)?;
                 Ok(verified.user.authenticated())
             }
             Credential::Renewable(token) => {
-                let verified = token_auth::reverify(state.context, &token.first.id_token);
+                let verified = token_auth::reverify(state.authenticator, &token.first.id_token);
                 let verified = verified.or_else(|failure| {
                     let current = self.session.as_ref().and_then(|it| it.id_token(state));
-                    token_auth::reverify(state.context, &current.ok_or(failure)?)
+                    token_auth::reverify(state.authenticator, &current.ok_or(failure)?)
                 })?;
                 let expires_s = verified.expires_s.unwrap_or_default();
                 token.expires_s.store(expires_s, Ordering::Relaxed);
@@ -269,25 +268,25 @@ impl AuthChanges {
 
 /// The state against which permissions are checked.
 pub(crate) struct ReauthorizationState<'a> {
-    pub(crate) context: &'a ApiContext,
+    pub(crate) authenticator: &'a Authenticator,
     pub(crate) view: StoreView,
     pub(crate) authorizer: Authorizer,
     pub(crate) now_s: u64,
 }
 
 impl<'a> ReauthorizationState<'a> {
-    pub(crate) fn current(context: &'a ApiContext) -> Self {
+    pub(crate) fn current(authenticator: &'a Authenticator) -> Self {
         Self {
-            context,
-            view: context.store().view(),
-            authorizer: context.engine.authorizer(),
+            authenticator,
+            view: authenticator.store().view(),
+            authorizer: authenticator.engine.authorizer(),
             now_s: ambient::now_s(),
         }
     }
 }
 
 /// The credential and attributes that one request was authorized with.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct AccessGrant {
     authentication: Authentication,
     attributes: RequestAttributes,
@@ -368,7 +367,7 @@ impl AccessGrant {
 /// # Errors
 /// 401 if it has expired, is revoked, is held after a restore, or is from a retired CA.
 pub(crate) fn check_certificate(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     certificate: &CertIdentity,
     now_s: u64,
 ) -> Result<(), StatusError> {
@@ -386,14 +385,14 @@ pub(crate) fn check_certificate(
             now.unwrap_or_default(),
         )));
     }
-    if !context.cas.admits(certificate) {
+    if !authenticator.cas.admits(certificate) {
         return Err(StatusError::unauthorized_text(
             "the certificate is from a CA that this cluster has replaced. For an agent, restart \
              it with a new join token (`stoa token create`); it rejoins under its name and keeps \
              its running tasks. For a user, copy a new kubeconfig from a server's data directory",
         ));
     }
-    let revoked = context.engine.revoked();
+    let revoked = authenticator.engine.revoked();
     if revoked.revokes_certificate(
         &certificate.serial,
         &certificate.user.name,
@@ -402,5 +401,10 @@ pub(crate) fn check_certificate(
     ) {
         return Err(token_auth::revoked_error());
     }
-    restored::check_certificate(context, certificate)
+    restored::check_certificate(authenticator, certificate)
+}
+
+/// The failure for a session that does not exist, or no longer does.
+pub(crate) fn ended_session() -> StatusError {
+    StatusError::unauthorized_text("the console session has ended: sign in again")
 }

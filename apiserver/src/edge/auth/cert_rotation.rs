@@ -13,21 +13,21 @@ use stoa_log_throttle::LogThrottle;
 use stoa_manifests::token::{JoinRole, JoinToken};
 use stoa_objects::keys;
 use stoa_objects::status::StatusError;
-use stoa_store::{Txn, TxnOp};
+use stoa_store::TxnOp;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::authenticator::Authenticator;
 use crate::authn::jws::Signer;
 use crate::clock_record::{ClockBehind, ClockRecord};
-use crate::edge::context::ApiContext;
+use crate::edge::store_txn::txn;
 use crate::load_balancer::LoadBalancerFlag;
 use crate::pki::{
     CaRotation, CaRotationProgress, CaRotationStage, CertAndKey, ClusterCa, CredentialFiles,
     PkiError, ReloadableTls, TrustState, lagging_servers, token_lifetime_s,
 };
 use crate::{ambient, authn};
-
 use names::ServerNames;
 pub(crate) use record::{StoredRotation, read_rotation, server_progress, write_rotation};
 
@@ -52,7 +52,7 @@ const TOKEN_DELETES_MAX: usize = 1_000;
 /// Keeps the credentials of a running server up to date.
 #[derive(Debug)]
 pub(crate) struct CertRotator {
-    context: Arc<ApiContext>,
+    authenticator: Arc<Authenticator>,
     files: CredentialFiles,
     names: ServerNames,
     tls: ReloadableTls,
@@ -82,20 +82,20 @@ impl CertRotator {
     /// Takes over the credentials that the server started with. Without a `saved` certificate, they
     /// are due for renewal.
     pub(crate) fn new(
-        context: Arc<ApiContext>,
+        authenticator: Arc<Authenticator>,
         files: CredentialFiles,
         tls: ReloadableTls,
         saved: Option<&CertAndKey>,
         load_balancer: LoadBalancerFlag,
     ) -> Self {
-        let mut servers = context.store().servers();
+        let mut servers = authenticator.store().servers();
         // The servers that are already known are not in the kubeconfig yet.
         servers.mark_changed();
         let mut rotator = Self {
             servers,
-            names: ServerNames::new(context.store(), load_balancer),
-            issued_s: context.authenticator.started_s,
-            context,
+            names: ServerNames::new(authenticator.store(), load_balancer),
+            issued_s: authenticator.started_s,
+            authenticator,
             files,
             tls,
             validity: None,
@@ -137,11 +137,15 @@ impl CertRotator {
     fn observe_clock(&mut self, now_s: u64) {
         let elapsed_s = self.clock_read_at.elapsed().as_secs();
         self.clock_read_at += Duration::from_secs(elapsed_s);
-        self.context.cas.clock.lock().observe(now_s, elapsed_s);
+        self.authenticator
+            .cas
+            .clock
+            .lock()
+            .observe(now_s, elapsed_s);
     }
 
     async fn save_clock(&mut self) -> Result<(), PkiError> {
-        let record = *self.context.cas.clock.lock();
+        let record = *self.authenticator.cas.clock.lock();
         if record.is_worth_saving(&self.saved_clock) {
             let files = self.files.clone();
             blocking(move || files.save_clock_record(&record)).await?;
@@ -151,7 +155,7 @@ impl CertRotator {
     }
 
     fn check_clock(&self, now_s: u64) -> Result<u64, PkiError> {
-        let checked = self.context.cas.clock.issue_time(now_s);
+        let checked = self.authenticator.cas.clock.issue_time(now_s);
         checked
             .map_err(|behind| PkiError::ClockBehind(format!("{behind}; {}", ClockBehind::ADVICE)))
     }
@@ -206,15 +210,16 @@ impl CertRotator {
     /// Records the validity of the server's certificate. The kubeconfig's was issued with it.
     fn record_expiry(&mut self, own: &CertAndKey) {
         self.validity = Validity::from_pem(own.certificate.as_bytes());
-        self.context.expiries.set_own(self.validity);
+        self.authenticator.expiries.set_own(self.validity);
     }
 
     /// Renews the credentials that expire soon, or lack one of the cluster's addresses.
     async fn renew(&mut self, now_s: u64) -> Result<(), PkiError> {
         self.check_clock(now_s)?;
-        let trust = self.context.cas.current();
+        let trust = self.authenticator.cas.current();
         // A restored cluster forms after its first server has started. The others refuse what is older.
-        let restored_s = super::restored::restored_s(&self.context).filter(|&at_s| at_s <= now_s);
+        let restored_s =
+            super::restored::restored_s(&self.authenticator).filter(|&at_s| at_s <= now_s);
         let is_before_restore = |issued_s: u64| restored_s.is_some_and(|at_s| issued_s < at_s);
         if self.names.update(&mut self.files) || is_before_restore(self.issued_s) {
             self.validity = None;
@@ -223,7 +228,7 @@ impl CertRotator {
             self.reissue((*trust).clone(), now_s).await?;
             tracing::info!("renewed this server's certificate and kubeconfig");
         }
-        let view = self.context.store().view();
+        let view = self.authenticator.store().view();
         for role in [JoinRole::Agent, JoinRole::Server] {
             let present = self.tokens.iter().find(|token| token.role == role);
             let is_good = present.is_some_and(|token| {
@@ -262,7 +267,7 @@ impl CertRotator {
 
     /// Applies the current stage of a CA rotation, and reports this server's progress.
     async fn sync_rotation(&mut self, now_s: u64) {
-        let Some(change) = read_rotation(&self.context) else {
+        let Some(change) = read_rotation(&self.authenticator) else {
             return;
         };
         let is_new = change.revision != self.seen_revision;
@@ -271,7 +276,7 @@ impl CertRotator {
         if !is_new && !self.passes.is_multiple_of(LEADER_PASSES) {
             return;
         }
-        let trust = self.context.cas.current();
+        let trust = self.authenticator.cas.current();
         let reached = match change.content.map(|content| content.not_behind(&trust)) {
             Ok(content)
                 if self.reported.to == content.to && self.reported.stage >= Some(content.stage) =>
@@ -284,7 +289,7 @@ impl CertRotator {
             },
             Err(problem) => Err((String::new(), problem)),
         };
-        let (late, late_count) = self.context.cas.late_users(LATE_USERS_MAX, now_s);
+        let (late, late_count) = self.authenticator.cas.late_users(LATE_USERS_MAX, now_s);
         let progress = match reached {
             Ok(content) => CaRotationProgress {
                 to: content.to,
@@ -322,7 +327,7 @@ impl CertRotator {
     /// Moves this server to a stage of the rotation, after persisting what it needs to restart at
     /// that stage.
     async fn enter_stage(&mut self, change: &CaRotation, now_s: u64) -> Result<(), String> {
-        let own = self.context.cas.current().serving.clone();
+        let own = self.authenticator.cas.current().serving.clone();
         if !change.involves(&own) && change.stage == CaRotationStage::Done {
             // That rotation finished before this cluster got its current CA.
             return Ok(());
@@ -348,14 +353,15 @@ impl CertRotator {
         let files = self.files.clone();
         let kept = change.clone();
         let shown = trust.serving.clone();
-        let roots = self.context.engine.vault().roots().text().to_owned();
+        let roots = self.authenticator.engine.vault().roots().text().to_owned();
         blocking(move || files.save_rotation(&kept, &shown, &roots)).await?;
         self.reissue(trust.clone(), now_s).await?;
-        let identities = &self.context.authenticator;
         let retired = trust.retired.clone();
-        identities.issuer.replace_keys(signers(&trust)?, retired);
-        self.context.cas.replace(trust);
-        identities.clear_cache();
+        self.authenticator
+            .issuer
+            .replace_keys(signers(&trust)?, retired);
+        self.authenticator.cas.replace(trust);
+        self.authenticator.clear_cache();
         // A server that starts after a rotation applies the last stage again, to load the old CA
         // certificates. That is not worth logging.
         let is_over = change.stage == CaRotationStage::Done && own.hash() == change.to;
@@ -375,20 +381,20 @@ impl CertRotator {
             value: value.into(),
         };
         // Without a quorum, the report is retried later.
-        self.context.store().txn(txn(vec![put])).await.is_ok()
+        self.authenticator.store().txn(txn(vec![put])).await.is_ok()
     }
 
     /// Leader only: starts the next stage once all servers have reached the current one, and
     /// removes the records of used tokens that have expired.
     async fn run_leader_pass(&self, now_s: u64) {
-        let store = self.context.store();
+        let store = self.authenticator.store();
         if !store.leadership().borrow().is_local {
             return;
         }
         let view = store.view();
         let used = view.prefix(keys::USED_TOKENS);
         // If the clock is ahead, a token would work again after its correction.
-        let certain_s = self.context.cas.clock.certain_time(now_s);
+        let certain_s = self.authenticator.cas.clock.certain_time(now_s);
         let ended = used.filter(|item| super::join_tokens::is_expired(&item.value, certain_s));
         let ops: Vec<TxnOp> = ended
             .take(TOKEN_DELETES_MAX)
@@ -399,7 +405,7 @@ impl CertRotator {
         {
             tracing::debug!(%error, "cannot remove the records of used join tokens; will retry");
         }
-        if let Some(change) = read_rotation(&self.context)
+        if let Some(change) = read_rotation(&self.authenticator)
             && let Err(failure) = self.advance(change).await
         {
             tracing::debug!(%failure, "cannot advance the CA rotation; will retry");
@@ -410,7 +416,7 @@ impl CertRotator {
         let Ok(content) = change.content else {
             return Ok(());
         };
-        let trust = self.context.cas.current();
+        let trust = self.authenticator.cas.current();
         let is_finished_here = content.clone().not_behind(&trust).stage == CaRotationStage::Done;
         let next = match content.stage.next() {
             Some(stage) => content.clone().with_stage(stage),
@@ -423,10 +429,10 @@ impl CertRotator {
             }
             None => return Ok(()),
         };
-        let members = self.context.store().members().await?;
+        let members = self.authenticator.store().members().await?;
         let members: Vec<String> = members.into_iter().map(|member| member.name).collect();
-        if lagging_servers(&content, &members, &server_progress(&self.context)).is_empty() {
-            write_rotation(&self.context, &next, Some(change.revision)).await?;
+        if lagging_servers(&content, &members, &server_progress(&self.authenticator)).is_empty() {
+            write_rotation(&self.authenticator, &next, Some(change.revision)).await?;
         }
         Ok(())
     }
@@ -440,16 +446,6 @@ pub(crate) fn signers(trust: &TrustState) -> Result<Vec<Signer>, PkiError> {
     let all = std::iter::once(&trust.issuing).chain(others);
     all.map(|one| Ok(Signer::from_pkcs8(&one.key_der()?)))
         .collect()
-}
-
-/// A transaction without guards.
-pub(crate) fn txn(ops: Vec<TxnOp>) -> Txn {
-    Txn {
-        request_id: ambient::seed(),
-        stamp_ms: ambient::now_s() * 1000,
-        guards: Vec::new(),
-        ops,
-    }
 }
 
 /// Runs file I/O on a blocking thread, because fsync can be slow.

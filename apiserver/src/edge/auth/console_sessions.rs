@@ -16,15 +16,16 @@ use stoa_store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::access_grant::{
     Authentication, Credential, HoldingSession, ReauthorizationState, RenewableCredential,
+    ended_session,
 };
-use super::cert_rotation::txn;
+use super::authenticator::Authenticator;
 use super::{browser_checks, session_renewal, token_auth};
 use crate::authn::session::{
     ConsoleSession, PER_USER_MAX, ParentCredential, SessionParent, SessionRecord, SessionStage,
     TOTAL_MAX, owner_prefix,
 };
 use crate::edge::audit::AuditRecord;
-use crate::edge::context::ApiContext;
+use crate::edge::store_txn::txn;
 use crate::{ambient, impersonation};
 
 /// The header with the session's key.
@@ -44,17 +45,12 @@ fn used_link() -> StatusError {
     )
 }
 
-/// The failure for a session that does not exist, or no longer does.
-pub(crate) fn ended_session() -> StatusError {
-    StatusError::unauthorized_text("the console session has ended: sign in again")
-}
-
 /// Authenticates a request by its session. Returns the effective user.
 ///
 /// # Errors
 /// 401 without a valid session, 403 for another origin or for impersonation headers.
 pub(crate) async fn authenticate(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     head: &Parts,
 ) -> Result<(User, Authentication), StatusError> {
     browser_checks::check_same_origin(head)?;
@@ -66,22 +62,22 @@ pub(crate) async fn authenticate(
     let key = head.headers.get(KEY_HEADER);
     let key = key.and_then(|key| key.to_str().ok()?.split_once('.'));
     let (name, half) = key.ok_or_else(ended_session)?;
-    let record = find(context.store(), SessionStage::Session, name).await?;
+    let record = find(authenticator.store(), SessionStage::Session, name).await?;
     let record = record.ok_or_else(ended_session)?;
-    let cookies = browser_checks::session_cookies(head, context.store().cluster_id());
+    let cookies = browser_checks::session_cookies(head, authenticator.store().cluster_id());
     let mut secrets = cookies.into_iter().map(|cookie| format!("{cookie}.{half}"));
     let opened = secrets.find_map(|secret| Some((record.open(&secret)?, secret)));
     let (parent, secret) = opened.ok_or_else(ended_session)?;
-    let renewal = session_renewal::renewed(context, (&record.session, &secret), parent);
+    let renewal = session_renewal::renewed(authenticator, (&record.session, &secret), parent);
     let parent = Box::pin(renewal).await?;
     let session = Some(HoldingSession::new(
         SessionStage::Session,
         record.session,
         secret,
     ));
-    let (user, authentication) = authenticate_parent(context, parent, session, head).await?;
+    let (user, authentication) = authenticate_parent(authenticator, parent, session, head).await?;
     let user = authentication.impersonated().cloned().unwrap_or(user);
-    context.live.console_used.notify_one();
+    authenticator.console_used.notify_one();
     Ok((user, authentication))
 }
 
@@ -90,12 +86,12 @@ pub(crate) async fn authenticate(
 /// # Errors
 /// 401.
 pub(crate) async fn authenticate_code(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     code: &str,
     head: &Parts,
 ) -> Result<(User, Authentication), StatusError> {
     let (name, secret) = code.split_once('.').ok_or_else(used_link)?;
-    let record = find(context.store(), SessionStage::Link, name).await?;
+    let record = find(authenticator.store(), SessionStage::Link, name).await?;
     let record = record.ok_or_else(used_link)?;
     let parent = record.open(secret).ok_or_else(used_link)?;
     let link = Some(HoldingSession::new(
@@ -103,7 +99,7 @@ pub(crate) async fn authenticate_code(
         record.session,
         secret.to_owned(),
     ));
-    authenticate_parent(context, parent, link, head).await
+    authenticate_parent(authenticator, parent, link, head).await
 }
 
 /// Authenticates the credential behind a session, and returns its user.
@@ -111,7 +107,7 @@ pub(crate) async fn authenticate_code(
 /// # Errors
 /// 401.
 pub(crate) async fn authenticate_parent(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     parent: SessionParent,
     session: Option<HoldingSession>,
     head: &Parts,
@@ -119,16 +115,16 @@ pub(crate) async fn authenticate_parent(
     let credential = match parent.credential {
         ParentCredential::Certificate(identity) => Credential::Certificate(Arc::new(identity)),
         ParentCredential::Token(token) => {
-            let verified = token_auth::verify(context, &token, &[]).await?;
+            let verified = token_auth::verify(authenticator, &token, &[]).await?;
             Credential::Token(token.into(), verified.expires_s)
         }
         ParentCredential::Renewable(token) => {
-            token_auth::verify(context, &token.id_token, &[]).await?;
+            token_auth::verify(authenticator, &token.id_token, &[]).await?;
             Credential::Renewable(Arc::new(RenewableCredential::new(token)))
         }
     };
     let authentication = Authentication::console(credential, parent.impersonation, session);
-    let user = authentication.verify(&ReauthorizationState::current(context));
+    let user = authentication.verify(&ReauthorizationState::current(authenticator));
     // A session whose creator may no longer impersonate has ended too.
     let user = user.map_err(|failure| StatusError::unauthorized_text(failure.message()))?;
     if let Some(record) = head.extensions.get::<AuditRecord>() {
@@ -158,7 +154,7 @@ pub(crate) async fn find(
 /// # Errors
 /// 403 for a session's authentication, 401 if the link is gone, 429 if the cluster has too many.
 pub(crate) async fn create(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     stage: SessionStage,
     authentication: &Authentication,
     secret: &str,
@@ -168,8 +164,8 @@ pub(crate) async fn create(
             "a console session cannot create links: run `stoa console` with a certificate or a token",
         )
     })?;
-    let owner = authentication.verify(&ReauthorizationState::current(context))?;
-    let store = context.store();
+    let owner = authentication.verify(&ReauthorizationState::current(authenticator))?;
+    let store = authenticator.store();
     let count = store.view().keys(stage.prefix().as_bytes()).count();
     if count >= TOTAL_MAX && !authorize::is_superuser(&owner) {
         return Err(StatusError::too_many_requests(format!(
@@ -194,7 +190,7 @@ pub(crate) async fn create(
         return Err(used_link());
     }
     remove_oldest(store, &stage.key(&owner_prefix(&owner.name))).await?;
-    context.live.console_used.notify_one();
+    authenticator.console_used.notify_one();
     Ok(record.session)
 }
 

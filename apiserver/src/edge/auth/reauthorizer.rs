@@ -24,10 +24,10 @@ use stoa_store::ChangeCursor;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::access_grant::{AccessGrant, AuthChanges, ReauthorizationState};
+use super::authenticator::Authenticator;
 use crate::ambient;
 use crate::authn::revoked;
 use crate::authn::session::SessionStage;
-use crate::edge::context::ApiContext;
 
 /// How long a request may outlive its permission.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -105,26 +105,26 @@ impl Reauthorizer {
     }
 
     /// Runs the re-authorization loop forever.
-    pub(crate) async fn run(self, context: Arc<ApiContext>) {
+    pub(crate) async fn run(self, authenticator: Arc<Authenticator>) {
         let mut turns = tokio::time::interval(INTERVAL);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut reader = AuthChangeReader::new(&context);
-        let mut trust = context.cas.changes();
+        let mut reader = AuthChangeReader::new(&authenticator);
+        let mut trust = authenticator.cas.changes();
         loop {
             turns.tick().await;
-            let mut changed = reader.poll(&context);
+            let mut changed = reader.poll(&authenticator);
             // Credentials from a retired CA are treated as revoked.
             changed.revoked |= trust.borrow_and_update().has_changed();
-            self.check_due(&context, changed).await;
+            self.check_due(&authenticator, changed).await;
         }
     }
 
-    async fn check_due(&self, context: &ApiContext, changed: AuthChanges) {
+    async fn check_due(&self, authenticator: &Authenticator, changed: AuthChanges) {
         let due = self.due(changed, ambient::now_s());
         if due.is_empty() {
             return;
         }
-        let state = ReauthorizationState::current(context);
+        let state = ReauthorizationState::current(authenticator);
         let mut ended = 0;
         for some in due.chunks(BATCH) {
             for entry in some {
@@ -222,18 +222,18 @@ struct AuthChangeReader {
 }
 
 impl AuthChangeReader {
-    fn new(context: &ApiContext) -> Self {
+    fn new(authenticator: &Authenticator) -> Self {
         Self {
-            changes: open_cursor(context),
-            file_generation: token_file_generation(context),
+            changes: open_cursor(authenticator),
+            file_generation: token_file_generation(authenticator),
         }
     }
 
-    fn poll(&mut self, context: &ApiContext) -> AuthChanges {
+    fn poll(&mut self, authenticator: &Authenticator) -> AuthChanges {
         let mut changed = AuthChanges::default();
         loop {
             let Some(cursor) = &mut self.changes else {
-                self.changes = open_cursor(context);
+                self.changes = open_cursor(authenticator);
                 changed = AuthChanges::ALL;
                 break;
             };
@@ -246,21 +246,21 @@ impl AuthChangeReader {
                 None => break,
             }
         }
-        let file = token_file_generation(context);
+        let file = token_file_generation(authenticator);
         changed.tokens |= file != std::mem::replace(&mut self.file_generation, file);
         changed
     }
 }
 
 /// Returns a cursor at the next change, or `None` if the history is being replaced.
-fn open_cursor(context: &ApiContext) -> Option<ChangeCursor> {
-    let store = context.store();
+fn open_cursor(authenticator: &Authenticator) -> Option<ChangeCursor> {
+    let store = authenticator.store();
     store.changes(store.view().revision()).ok()
 }
 
 /// The generation of the file of static tokens.
-fn token_file_generation(context: &ApiContext) -> u64 {
-    let file = context.authenticator.file.as_ref();
+fn token_file_generation(authenticator: &Authenticator) -> u64 {
+    let file = authenticator.file.as_ref();
     file.map_or(0, |file| file.generation(Instant::now()))
 }
 

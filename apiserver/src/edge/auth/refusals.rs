@@ -10,29 +10,29 @@ use stoa_manifests::kinds::agent::AUTHENTICATION_FAILED;
 use stoa_manifests::kinds::{Agent, AgentPhase, GROUP};
 use stoa_objects::{keys, object};
 
+use super::authenticator::Authenticator;
 use crate::ambient;
 use crate::edge::agent_conditions::{self, agent_key};
-use crate::edge::context::ApiContext;
 use crate::pki::{ClientRefusal, RefusedClient};
 
 /// A refused agent tries again every few seconds.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs forever.
-pub(crate) async fn report(context: Arc<ApiContext>) {
+pub(crate) async fn report(authenticator: Arc<Authenticator>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let mut by_address = BTreeMap::new();
-        for (client, refusal) in context.authenticator.refusals.take() {
+        for (client, refusal) in authenticator.refusals.take() {
             match (client, refusal) {
                 (RefusedClient::Agent(name), refusal) => {
-                    let item = context.store().view().get(&agent_key(&name));
+                    let item = authenticator.store().view().get(&agent_key(&name));
                     if let Some(agent) = item.and_then(|item| object::decode_as(&item.value)) {
-                        report_agent(&context, &agent, &refusal).await;
+                        report_agent(&authenticator, &agent, &refusal).await;
                     }
                 }
                 (RefusedClient::User(_), ClientRefusal::Expired(certificate)) => {
-                    context.expiries.observe_certificate(&certificate);
+                    authenticator.expiries.observe_certificate(&certificate);
                 }
                 (RefusedClient::User(_), _) => {}
                 (RefusedClient::Address(address), refusal) => {
@@ -41,18 +41,18 @@ pub(crate) async fn report(context: Arc<ApiContext>) {
             }
         }
         if !by_address.is_empty() {
-            for agent in unreachable_agents(&context) {
+            for agent in unreachable_agents(&authenticator) {
                 if let Some(refusal) = address_of(&agent).and_then(|ip| by_address.get(&ip)) {
-                    report_agent(&context, &agent, refusal).await;
+                    report_agent(&authenticator, &agent, refusal).await;
                 }
             }
         }
     }
 }
 
-async fn report_agent(context: &ApiContext, agent: &Agent, refusal: &ClientRefusal) {
+async fn report_agent(authenticator: &Authenticator, agent: &Agent, refusal: &ClientRefusal) {
     // A server whose own clock is wrong would blame every agent.
-    if !context.is_clock_trusted() {
+    if !authenticator.is_clock_trusted() {
         return;
     }
     // While the agent sends heartbeats, the refused client is a copy of it, or another program.
@@ -70,11 +70,11 @@ async fn report_agent(context: &ApiContext, agent: &Agent, refusal: &ClientRefus
     let name = agent.metadata.name.as_deref().unwrap_or_default();
     if since.is_some_and(|since| stoa_health::is_from_the_future(since.0, ambient::now())) {
         // `why` ignores it, as it is from a clock that was ahead. The next refusal sets it again.
-        agent_conditions::write(context, name, AUTHENTICATION_FAILED, None).await;
+        agent_conditions::write(&authenticator.engine, name, AUTHENTICATION_FAILED, None).await;
     } else if known.and_then(|known| known.reason.as_deref()) != Some(reason) {
         // A message may contain the time, so comparing it would cause a write for each refusal.
         agent_conditions::write(
-            context,
+            &authenticator.engine,
             name,
             AUTHENTICATION_FAILED,
             Some((reason, message)),
@@ -83,8 +83,8 @@ async fn report_agent(context: &ApiContext, agent: &Agent, refusal: &ClientRefus
     }
 }
 
-fn unreachable_agents(context: &ApiContext) -> Vec<Agent> {
-    let view = context.store().view();
+fn unreachable_agents(authenticator: &Authenticator) -> Vec<Agent> {
+    let view = authenticator.store().view();
     let prefix = keys::resource_prefix(GROUP, "agents");
     // Anybody can cause this scan, so it decodes only the few that can match.
     let is_unreachable = |json: &str| json.contains(r#""phase":"Unreachable""#);

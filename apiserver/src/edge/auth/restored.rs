@@ -19,12 +19,12 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
 use stoa_store::backup::LostPeriod;
 
+use super::authenticator::Authenticator;
 use crate::ambient;
 use crate::authn::claims::POD_NAME_KEY;
 use crate::authn::restored::{CredentialCutoffs, older_than_restore};
 use crate::authn::revoked::PLURAL;
 use crate::authn::{self, VerifiedToken};
-use crate::edge::context::ApiContext;
 use crate::engine::write::WriteRequest;
 use crate::pki::CertIdentity;
 
@@ -34,25 +34,26 @@ const COPIED_MAX: usize = 256;
 const ASSOCIATED_DATA: &[u8] = b"revocations on an agent";
 
 /// Returns when the cluster was last restored, in Unix seconds.
-pub(super) fn restored_s(context: &ApiContext) -> Option<u64> {
-    LostPeriod::read(&context.store().view()).map(|lost| lost.until_ms / 1_000)
+pub(super) fn restored_s(authenticator: &Authenticator) -> Option<u64> {
+    LostPeriod::read(&authenticator.store().view()).map(|lost| lost.until_ms / 1_000)
 }
 
 /// Returns whether something was issued before the latest restore.
-pub(super) fn is_older(context: &ApiContext, issued_s: u64) -> bool {
-    let started_s = context.authenticator.started_s;
-    issued_s < started_s && restored_s(context).is_some_and(|restored_s| issued_s < restored_s)
+pub(super) fn is_older(authenticator: &Authenticator, issued_s: u64) -> bool {
+    let started_s = authenticator.started_s;
+    issued_s < started_s
+        && restored_s(authenticator).is_some_and(|restored_s| issued_s < restored_s)
 }
 
-fn cutoffs(context: &ApiContext) -> CredentialCutoffs {
-    let Some(restored_s) = restored_s(context) else {
+fn cutoffs(authenticator: &Authenticator) -> CredentialCutoffs {
+    let Some(restored_s) = restored_s(authenticator) else {
         return CredentialCutoffs::default();
     };
-    let store = context.store();
-    let stored = *context.authenticator.cutoffs.at(&store.view());
+    let store = authenticator.store();
+    let stored = *authenticator.cutoffs.at(&store.view());
     stored
         .in_cluster(store.cluster_id(), restored_s)
-        .at_most(context.authenticator.started_s)
+        .at_most(authenticator.started_s)
 }
 
 /// Checks a certificate. Agents and servers must go on working.
@@ -60,30 +61,33 @@ fn cutoffs(context: &ApiContext) -> CredentialCutoffs {
 /// # Errors
 /// 401.
 pub(super) fn check_certificate(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     certificate: &CertIdentity,
 ) -> Result<(), StatusError> {
     if certificate.user.is_component() {
         return Ok(());
     }
-    cutoffs(context).check(Some(certificate.issued_s))
+    cutoffs(authenticator).check(Some(certificate.issued_s))
 }
 
 /// Checks a token. Running Pods must go on working.
 ///
 /// # Errors
 /// 401.
-pub(super) fn check_token(context: &ApiContext, token: &VerifiedToken) -> Result<(), StatusError> {
+pub(super) fn check_token(
+    authenticator: &Authenticator,
+    token: &VerifiedToken,
+) -> Result<(), StatusError> {
     if token.user.extra.contains_key(POD_NAME_KEY) {
         return Ok(());
     }
     // It admits one server, and the record of its use may be lost.
     if authn::joiner_role(&token.user) == Some(JoinRole::Server)
-        && is_older(context, token.issued_s.unwrap_or(0))
+        && is_older(authenticator, token.issued_s.unwrap_or(0))
     {
         return Err(older_than_restore());
     }
-    cutoffs(context).check(token.issued_s)
+    cutoffs(authenticator).check(token.issued_s)
 }
 
 /// Checks that the OIDC provider's tokens are accepted. It would give a new one at once to a user whose
@@ -91,18 +95,21 @@ pub(super) fn check_token(context: &ApiContext, token: &VerifiedToken) -> Result
 ///
 /// # Errors
 /// 401.
-pub(super) fn check_provider(context: &ApiContext) -> Result<(), StatusError> {
-    cutoffs(context).check(None)
+pub(super) fn check_provider(authenticator: &Authenticator) -> Result<(), StatusError> {
+    cutoffs(authenticator).check(None)
 }
 
 /// Returns the copy for an agent that has this version, unless that is current.
-pub(crate) fn copy_revocations(context: &ApiContext, known: u64) -> Option<RevocationsCopy> {
-    let version = context.engine.revoked().version();
+pub(crate) fn copy_revocations(
+    authenticator: &Authenticator,
+    known: u64,
+) -> Option<RevocationsCopy> {
+    let version = authenticator.engine.revoked().version();
     if version == known {
         return None;
     }
 
-    let view = context.store().view();
+    let view = authenticator.store().view();
     let prefix = keys::resource_prefix(GROUP, PLURAL);
     let mut newest = Vec::from_iter(view.prefix(&prefix));
     newest.sort_by_key(|item| Reverse(item.create_revision));
@@ -120,7 +127,7 @@ pub(crate) fn copy_revocations(context: &ApiContext, known: u64) -> Option<Revoc
     }));
 
     let plain = json!(newest).to_string();
-    let roots = context.engine.vault().roots();
+    let roots = authenticator.engine.vault().roots();
     let (root_key, sealed) = roots.wrap(ASSOCIATED_DATA, plain.as_bytes())?;
     Some(RevocationsCopy {
         version,
@@ -135,13 +142,13 @@ pub(crate) fn copy_revocations(context: &ApiContext, known: u64) -> Option<Revoc
 /// # Errors
 /// The write fails.
 pub(crate) async fn restore_revocations(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     copy: &RevocationsCopy,
 ) -> Result<(), StatusError> {
-    let Some(lost) = LostPeriod::read(&context.store().view()) else {
+    let Some(lost) = LostPeriod::read(&authenticator.store().view()) else {
         return Ok(());
     };
-    let mut revocations = open(context, copy).unwrap_or_default();
+    let mut revocations = open(authenticator, copy).unwrap_or_default();
     // If the snapshot lacks an older one, an administrator has deleted it.
     let from_s = (lost.from_ms / 1_000).cast_signed();
     revocations.retain(|revocation| {
@@ -156,12 +163,12 @@ pub(crate) async fn restore_revocations(
         Ok(Vec::new())
     };
     let request = WriteRequest::internal(ambient::now(), ambient::seed());
-    context.engine.write(&request, &plan).await.map(drop)
+    authenticator.engine.write(&request, &plan).await.map(drop)
 }
 
-fn open(context: &ApiContext, copy: &RevocationsCopy) -> Option<Vec<Revocation>> {
+fn open(authenticator: &Authenticator, copy: &RevocationsCopy) -> Option<Vec<Revocation>> {
     let sealed = STANDARD.decode(&copy.sealed).ok()?;
-    let roots = context.engine.vault().roots();
+    let roots = authenticator.engine.vault().roots();
     codec::from_slice(&roots.unwrap(&copy.root_key, ASSOCIATED_DATA, &sealed)?).ok()
 }
 

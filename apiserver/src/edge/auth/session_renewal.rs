@@ -9,14 +9,14 @@ use std::time::Duration;
 use stoa_objects::status::StatusError;
 use stoa_store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
 
-use super::cert_rotation::txn;
-use super::console_sessions::ended_session;
+use super::access_grant::ended_session;
+use super::authenticator::Authenticator;
 use super::oidc::OidcVerifier;
 use crate::ambient;
 use crate::authn::session::{
     ConsoleSession, ParentCredential, RenewableToken, SessionParent, SessionRecord, SessionStage,
 };
-use crate::edge::context::ApiContext;
+use crate::edge::store_txn::txn;
 use crate::engine::ApiEngine;
 
 /// How long a renewal may take, and the time between two attempts while the provider is down.
@@ -38,12 +38,12 @@ struct OpenSession {
 /// # Errors
 /// 401 if the session has ended, or if its token has expired and the provider does not respond.
 pub(crate) async fn renewed(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     (session, secret): (&ConsoleSession, &str),
     parent: SessionParent,
 ) -> Result<SessionParent, StatusError> {
     let (ParentCredential::Renewable(token), Some(oidc)) =
-        (&parent.credential, &context.authenticator.oidc)
+        (&parent.credential, &authenticator.oidc)
     else {
         return Ok(parent);
     };
@@ -51,12 +51,12 @@ pub(crate) async fn renewed(
         return Ok(parent);
     }
     let open = OpenSession {
-        store: context.store().clone(),
+        store: authenticator.store().clone(),
         session: session.clone(),
         secret: secret.to_owned(),
     };
     // The refresh token is used up even if the browser abandons its request.
-    let renewal = tokio::spawn(open.renew(Arc::clone(oidc), context.engine.clone()));
+    let renewal = tokio::spawn(open.renew(Arc::clone(oidc), authenticator.engine.clone()));
     let credential = renewal.await.map_err(StatusError::internal)??;
     Ok(SessionParent {
         credential,

@@ -1,12 +1,11 @@
 //! Bearer token authentication, using the clock, the store and the static token file. Also serves
 //! TokenReview and SelfSubjectReview.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 use stoa_client::clock::format_time;
-use stoa_objects::derived::Derived;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_objects::{metadata, object, partial, partial_structs};
@@ -14,65 +13,12 @@ use stoa_registry::vault::Vault;
 use stoa_store::StoreView;
 use tokio::time::Instant;
 
-use super::oidc::OidcVerifier;
+use super::authenticator::Authenticator;
 use super::restored;
-use super::token_file::TokenFile;
 use crate::ambient;
-use crate::authn::cache::{TokenCache, TokenHash};
+use crate::authn::cache::TokenHash;
 use crate::authn::issuer::Issuer;
-use crate::authn::restored::CredentialCutoffs;
 use crate::authn::{self, VerifiedToken, bootstrap};
-use crate::edge::context::ApiContext;
-use crate::pki::{CaSet, ClientRefusals};
-
-/// The state needed to verify tokens.
-#[derive(Debug)]
-pub(crate) struct TokenAuthenticator {
-    /// Signs certificates and verifies join tokens.
-    pub(crate) cas: CaSet,
-    /// Issues and verifies tokens of service accounts.
-    pub(crate) issuer: Arc<Issuer>,
-    /// Static tokens, if there is a file.
-    pub(crate) file: Option<TokenFile>,
-    pub(crate) oidc: Option<Arc<OidcVerifier>>,
-    /// Shared with the verifier of client certificates.
-    pub(crate) refusals: ClientRefusals,
-    /// When this server wrote its first kubeconfig, in Unix seconds.
-    pub(crate) started_s: u64,
-    pub(super) cutoffs: Derived<CredentialCutoffs>,
-    cache: Mutex<TokenCache>,
-}
-
-impl TokenAuthenticator {
-    pub(crate) fn new(cas: CaSet, issuer: Issuer, file: Option<TokenFile>, started_s: u64) -> Self {
-        Self {
-            cas,
-            issuer: Arc::new(issuer),
-            file,
-            oidc: None,
-            refusals: ClientRefusals::default(),
-            started_s,
-            cutoffs: Derived::default(),
-            cache: Mutex::default(),
-        }
-    }
-
-    fn cached(&self, hash: TokenHash, now_s: u64, view: &StoreView) -> Option<VerifiedToken> {
-        let revision = |key: &Bytes| view.revision_of(key);
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.get(hash, now_s, revision)
-    }
-
-    /// Clears the token cache, because a signer may no longer be trusted.
-    pub(crate) fn clear_cache(&self) {
-        *self.cache.lock().unwrap_or_else(PoisonError::into_inner) = TokenCache::default();
-    }
-
-    fn insert_cached(&self, hash: TokenHash, verified: VerifiedToken) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.put(hash, verified);
-    }
-}
 
 /// Why a token is refused.
 enum TokenRejection {
@@ -99,33 +45,39 @@ impl From<TokenRejection> for StatusError {
 /// 401 if the token is malformed, forged, expired, revoked or for another audience; 503 without a
 /// leader.
 pub(crate) async fn verify(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     token: &str,
     audiences: &[String],
 ) -> Result<VerifiedToken, StatusError> {
-    if let Some(oidc) = &context.authenticator.oidc {
-        Box::pin(oidc.ensure_keys(&context.engine, token)).await?;
+    if let Some(oidc) = &authenticator.oidc {
+        Box::pin(oidc.ensure_keys(&authenticator.engine, token)).await?;
     }
-    let verified = match verify_unrevoked(context, token) {
+    let verified = match verify_unrevoked(authenticator, token) {
         // This replica may lag behind the one where the account was just created. An attacker
         // cannot trigger this extra read, because the token has a valid signature.
         Err(TokenRejection::MissingDependency) => {
-            context.store().barrier().await?;
-            verify_unrevoked(context, token)?
+            authenticator.store().barrier().await?;
+            verify_unrevoked(authenticator, token)?
         }
         other => other?,
     };
-    check_audiences(context, verified, audiences)
+    check_audiences(authenticator, verified, audiences)
 }
 
 /// Notes whether the end of a CA rotation would lock the token's user out. A token without an end is
 /// in a Secret, and stays valid.
-pub(crate) fn record_for_rotation(context: &ApiContext, token: &str, verified: &VerifiedToken) {
+pub(crate) fn record_for_rotation(
+    authenticator: &Authenticator,
+    token: &str,
+    verified: &VerifiedToken,
+) {
     if let Some(ends_s) = verified.expires_s
-        && context.cas.has_outgoing()
+        && authenticator.cas.has_outgoing()
     {
-        let is_old = context.authenticator.issuer.is_of_outgoing_key(token);
-        context.cas.record_user(&verified.user.name, is_old, ends_s);
+        let is_old = authenticator.issuer.is_of_outgoing_key(token);
+        authenticator
+            .cas
+            .record_user(&verified.user.name, is_old, ends_s);
     }
 }
 
@@ -134,16 +86,19 @@ pub(crate) fn record_for_rotation(context: &ApiContext, token: &str, verified: &
 ///
 /// # Errors
 /// 401.
-pub(crate) fn reverify(context: &ApiContext, token: &str) -> Result<VerifiedToken, StatusError> {
-    check_audiences(context, verify_unrevoked(context, token)?, &[])
+pub(crate) fn reverify(
+    authenticator: &Authenticator,
+    token: &str,
+) -> Result<VerifiedToken, StatusError> {
+    check_audiences(authenticator, verify_unrevoked(authenticator, token)?, &[])
 }
 
 fn check_audiences(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     mut verified: VerifiedToken,
     audiences: &[String],
 ) -> Result<VerifiedToken, StatusError> {
-    let issuer = &context.authenticator.issuer;
+    let issuer = &authenticator.issuer;
     if verified.audiences.is_empty() {
         verified.audiences.push(issuer.audience().to_owned());
     }
@@ -161,18 +116,21 @@ fn check_audiences(
     Ok(verified)
 }
 
-fn verify_unrevoked(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
-    let verified = verify_cached(context, token)?;
+fn verify_unrevoked(
+    authenticator: &Authenticator,
+    token: &str,
+) -> Result<VerifiedToken, TokenRejection> {
+    let verified = verify_cached(authenticator, token)?;
     let id = verified.id.as_deref();
     let user = verified.user.name.as_str();
-    if context
+    if authenticator
         .engine
         .revoked()
         .revokes_token(id, user, verified.issued_s, ambient::now_s())
     {
         return Err(TokenRejection::Invalid(revoked_error()));
     }
-    restored::check_token(context, &verified).map_err(TokenRejection::Invalid)?;
+    restored::check_token(authenticator, &verified).map_err(TokenRejection::Invalid)?;
     Ok(verified)
 }
 
@@ -182,46 +140,52 @@ pub(crate) fn revoked_error() -> StatusError {
 }
 
 /// Verifies the token and the objects that it depends on.
-fn verify_cached(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
+fn verify_cached(
+    authenticator: &Authenticator,
+    token: &str,
+) -> Result<VerifiedToken, TokenRejection> {
     let now_s = ambient::now_s();
-    let identities = &context.authenticator;
-    let trust = context.cas.current();
+    let trust = authenticator.cas.current();
     let mut trusted = trust.trusted.iter();
     if let Some(verified) = trusted.find_map(|one| authn::verify_join_token(token, one, now_s)) {
         return Ok(verified);
     }
-    let file = identities.file.as_ref();
+    let file = authenticator.file.as_ref();
     if let Some(user) = file.and_then(|file| file.user(token, Instant::now())) {
         return Ok(VerifiedToken::for_user(user));
     }
     let hash = TokenHash::from_token(token);
-    let view = context.store().view();
-    if let Some(cached) = identities.cached(hash, now_s, &view) {
+    let view = authenticator.store().view();
+    if let Some(cached) = authenticator.cached(hash, now_s, &view) {
         return Ok(cached);
     }
     // Such a token is not cached, so that it ends when the provider withdraws its key.
-    if let Some(verified) = identities.oidc.as_ref().and_then(|oidc| oidc.verify(token)) {
-        let verified = restored::check_provider(context).and(verified);
+    if let Some(verified) = authenticator
+        .oidc
+        .as_ref()
+        .and_then(|oidc| oidc.verify(token))
+    {
+        let verified = restored::check_provider(authenticator).and(verified);
         return verified.map_err(TokenRejection::Invalid);
     }
-    let verified = verify_uncached(context, token, now_s, &view)?;
-    identities.insert_cached(hash, verified.clone());
+    let verified = verify_uncached(authenticator, token, now_s, &view)?;
+    authenticator.insert_cached(hash, verified.clone());
     // The signer may have been retired, and the cache emptied, during the verification.
-    if !Arc::ptr_eq(&trust, &context.cas.current()) {
-        identities.clear_cache();
+    if !Arc::ptr_eq(&trust, &authenticator.cas.current()) {
+        authenticator.clear_cache();
     }
     Ok(verified)
 }
 
 /// Verifies a token that is not cached.
 fn verify_uncached(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     token: &str,
     now_s: u64,
     view: &StoreView,
 ) -> Result<VerifiedToken, TokenRejection> {
     let bad = || TokenRejection::Invalid(StatusError::unauthorized());
-    let vault = context.engine.vault();
+    let vault = authenticator.engine.vault();
     if let Some((id, secret)) = bootstrap::split_token(token) {
         let key = bootstrap::secret_key(id);
         let item = view.get(&key).ok_or_else(bad)?;
@@ -230,28 +194,28 @@ fn verify_uncached(
         found.dependencies.push((key, item.mod_revision));
         return Ok(found);
     }
-    let claims = context.authenticator.issuer.verify_claims(token, now_s);
-    let claims =
-        claims.ok_or_else(|| TokenRejection::Invalid(explain_refusal(context, token, now_s)))?;
+    let claims = authenticator.issuer.verify_claims(token, now_s);
+    let claims = claims
+        .ok_or_else(|| TokenRejection::Invalid(explain_refusal(authenticator, token, now_s)))?;
     Issuer::verify_dependencies(token, &claims, |key| live_object((view, vault), key))
         .ok_or(TokenRejection::MissingDependency)
 }
 
 /// Returns the failure for a token that is not valid. The holder of a genuine one is told its dates.
-fn explain_refusal(context: &ApiContext, token: &str, now_s: u64) -> StatusError {
-    let trust = context.cas.current();
+fn explain_refusal(authenticator: &Authenticator, token: &str, now_s: u64) -> StatusError {
+    let trust = authenticator.cas.current();
     let join_token = trust.trusted.iter().find_map(|ca| ca.verify_token(token));
     if let Some(problem) = join_token.and_then(|token| authn::join_token_problem(&token, now_s)) {
         return StatusError::unauthorized_text(problem);
     }
 
-    let Some(claims) = context.authenticator.issuer.verify_signature(token) else {
+    let Some(claims) = authenticator.issuer.verify_signature(token) else {
         return StatusError::unauthorized();
     };
     let Some(ends_s) = claims.exp.filter(|&ends_s| ends_s <= now_s) else {
         return StatusError::unauthorized();
     };
-    context.expiries.observe_token(&VerifiedToken {
+    authenticator.expiries.observe_token(&VerifiedToken {
         expires_s: claims.exp,
         id: Some(claims.jti.clone()),
         issued_s: Some(claims.iat),
@@ -285,14 +249,17 @@ partial_structs! {
 
 /// Returns the status of a TokenReview. An invalid token is a normal result, not an error; a
 /// missing leader is an error.
-pub(crate) async fn review(context: &ApiContext, object: &Value) -> Result<Value, StatusError> {
+pub(crate) async fn review(
+    authenticator: &Authenticator,
+    object: &Value,
+) -> Result<Value, StatusError> {
     let TokenReviewSpecFields { token, audiences } = partial::read(&object["spec"]);
     if token.is_empty() {
         const TEXT: &str = "token is required for TokenReview in authentication";
         return Err(StatusError::bad_request(TEXT));
     }
 
-    match verify(context, token, &audiences).await {
+    match verify(authenticator, token, &audiences).await {
         Ok(verified) => Ok(json!({
             "authenticated": true, "user": authn::user_info(&verified.user.authenticated()),
             "audiences": verified.audiences,

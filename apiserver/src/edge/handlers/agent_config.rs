@@ -11,7 +11,7 @@ use std::convert::Infallible;
 
 use aws_lc_rs::digest::{Context as Hasher, SHA256};
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -30,16 +30,15 @@ use stoa_manifests::wire::{
 };
 use stoa_manifests::workload::JOB_NAME_LABEL;
 use stoa_objects::status::StatusError;
-use stoa_objects::user::User;
 use stoa_objects::{keys, metadata, object};
 use stoa_registry::authorize::{agent_name, is_superuser};
 use stoa_registry::task_fields::decode_spec;
 use stoa_registry::vault::Vault;
 use stoa_store::StoreView;
 
-use super::stoa_routes;
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 use crate::edge::transport::response;
 use crate::sealed_variables;
 
@@ -61,19 +60,18 @@ const READ_ANNOTATION_BYTES_MAX: usize = 4 << 10;
 
 /// Handles an agent's config request.
 pub(crate) async fn handle(
-    context: &ApiContext,
-    agent: &str,
-    user: &User,
-    request: Request,
+    State(context): ApiState,
+    Path(agent): Path<String>,
+    info: RequestInfo,
+    body: Result<JsonBody<ConfigRequest>, StatusError>,
 ) -> Result<Response, StatusError> {
     // The response contains Secrets, so no role can grant anyone else access to it.
-    if agent_name(user) != Some(agent) && !is_superuser(user) {
+    if agent_name(&info.user) != Some(agent.as_str()) && !is_superuser(&info.user) {
         let text =
             format!("only agent \"{agent}\" may read the ConfigMaps and Secrets of its tasks");
         return Err(StatusError::forbidden_text(text));
     }
-    let record = request.extensions().get::<AuditRecord>().cloned();
-    let body: ConfigRequest = stoa_routes::read_json(context, request).await?;
+    let JsonBody(body) = body?;
     if body.tasks.len() > TASKS_MAX {
         let text = format!("tasks: at most {TASKS_MAX} in one request");
         return Err(StatusError::bad_request(text));
@@ -83,7 +81,7 @@ pub(crate) async fn handle(
     let mut builder = ConfigResponseBuilder {
         view: &view,
         vault: context.engine.vault(),
-        agent,
+        agent: &agent,
         objects: BTreeMap::new(),
         bytes: 0,
     };
@@ -93,7 +91,7 @@ pub(crate) async fn handle(
         .map(|task| builder.task_update(task))
         .collect();
     let objects = builder.objects;
-    audit_reads(record, &objects);
+    audit_reads(info.audit, &objects);
     unaudited_response(&ConfigResponse { tasks, objects })
 }
 

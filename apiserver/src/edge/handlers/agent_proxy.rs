@@ -2,9 +2,8 @@
 //! back. Also proxies requests for an agent's metrics. The subresources are listed in
 //! `objects/src/task_subresources.rs`.
 
-use std::sync::Arc;
-
 use axum::body::Body;
+use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -22,11 +21,10 @@ use stoa_objects::task_subresources::{self, StreamSubresource};
 use stoa_objects::user::User;
 use stoa_registry::task_fields::{TaskFields, is_pod_task};
 
-use super::resources::RequestInfo;
 use super::{pod_container, saved_logs};
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::context::ApiContext;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::{response, websocket};
 use crate::{ambient, log_tails};
 
@@ -39,25 +37,17 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The text format that every version of Prometheus reads.
 pub(super) const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Returns the proxied subresource for this path, if there is one.
-pub(crate) fn subresource(resource_path: &ResourcePath) -> Option<&'static StreamSubresource> {
-    let name = resource_path.task_subresource()?;
-    if name != "log" && resource_path.is_pod() {
-        return None;
-    }
-    task_subresources::stream_subresource(name)
-}
-
 /// Forwards the request to the task's agent and streams its response.
 pub(crate) async fn handle(
-    context: &Arc<ApiContext>,
-    subresource: &StreamSubresource,
+    State(context): ApiState,
     info: RequestInfo,
-    request: axum::extract::Request,
+    request: Request,
 ) -> Result<Response, StatusError> {
     let name = info.path.name.as_deref().unwrap_or_default();
+    let subresource = task_subresources::stream_subresource(info.subresource());
+    let subresource = subresource.ok_or_else(StatusError::no_such_resource)?;
     let socket = websocket::upgrade_request(&request)?;
-    let task = get_task(context, &info, name).await?;
+    let task = get_task(&context, &info, name).await?;
     if let Some(executor) = str_at(&task, "/spec/executor") {
         return Err(StatusError::bad_request(format!(
             "task \"{name}\" runs in a custom executor: its output is in the log of task \"{executor}\""
@@ -68,7 +58,7 @@ pub(crate) async fn handle(
     if info.path.is_pod() {
         path += &pod_container::container_query(&task, &info.params)?;
     }
-    let opened = match call_agent(context, agent, (&path, &HeaderMap::new())).await {
+    let opened = match call_agent(&context, agent, (&path, &HeaderMap::new())).await {
         Ok(response) if response.status().is_success() => Ok(response),
         Ok(response) => {
             let code = response.status().as_u16();
@@ -88,7 +78,7 @@ pub(crate) async fn handle(
             )
         }
         Err(failure) if subresource.name == "log" && matches!(failure.code(), 404 | 503) => {
-            let tail = saved_logs::find(context, &task, &info.params).ok_or(failure)?;
+            let tail = saved_logs::find(&context, &task, &info.params).ok_or(failure)?;
             let text = log_tails::render(&tail.lines.0, &info.params, ambient::now())?;
             if info.params.flag("framed") {
                 (log_tails::framed(text, &tail).into(), true)
@@ -151,8 +141,11 @@ pub(crate) fn task_agent<'a>(task: &'a Value, name: &str) -> Result<&'a str, Sta
 }
 
 /// Fetches an agent's metrics.
-pub(crate) async fn metrics(context: &ApiContext, agent: &str) -> Result<Response, StatusError> {
-    let (head, body) = call_agent(context, agent, ("/metrics", &HeaderMap::new()))
+pub(crate) async fn metrics(
+    State(context): ApiState,
+    Path(agent): Path<String>,
+) -> Result<Response, StatusError> {
+    let (head, body) = call_agent(&context, &agent, ("/metrics", &HeaderMap::new()))
         .await?
         .into_parts();
     if !head.status.is_success() {
@@ -160,7 +153,7 @@ pub(crate) async fn metrics(context: &ApiContext, agent: &str) -> Result<Respons
         let reason = format!("agent \"{agent}\" has no metrics ({code})");
         return Err(StatusError::unavailable(reason));
     }
-    let text = read_response(context, agent, body).await?;
+    let text = read_response(&context, &agent, body).await?;
     Ok(response::bytes(200, METRICS_MEDIA, text))
 }
 

@@ -1,7 +1,6 @@
 //! Passes the requests for an APIService's group version to its extension server, and adds it to discovery.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -11,16 +10,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use http_body_util::Full;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResourceList;
 use stoa_objects::discovery::extensions::ExtensionVersion;
 use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::resources::RequestInfo;
 use crate::edge::auth::access_grant::AccessGrant;
 use crate::edge::context::ApiContext;
+use crate::edge::extension_states::ExtensionState;
+use crate::edge::extract::RequestInfo;
 use crate::engine::aggregation::ExtensionServer;
 
 /// The only headers that pass, so that neither side gets the other's credentials, and no client can name a user.
@@ -37,39 +35,9 @@ const RESPONSE_HEADERS: [HeaderName; 4] = [
     header::WARNING,
 ];
 
-/// Maximum number of requests that wait for one extension server. They hold no permit of other requests.
-const WAITING_MAX: usize = 128;
-
 /// How long a list of resources is used, and how long discovery waits for the first one.
 const RESOURCES_AGE_MAX: Duration = Duration::from_secs(10);
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// What a replica knows about the extension servers, by group and version.
-#[derive(Debug, Default)]
-pub(crate) struct ExtensionStates(Mutex<BTreeMap<(String, String), Arc<ExtensionState>>>);
-
-#[derive(Debug)]
-struct ExtensionState {
-    waiting: Semaphore,
-    /// When the last request for the resources was sent, and the last list that has arrived.
-    resources: Mutex<(Option<Instant>, Option<APIResourceList>)>,
-}
-
-impl ExtensionStates {
-    fn of(&self, server: &ExtensionServer) -> Arc<ExtensionState> {
-        let new = || {
-            Arc::new(ExtensionState {
-                waiting: Semaphore::new(WAITING_MAX),
-                resources: Mutex::default(),
-            })
-        };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(
-            all.entry((server.group.clone(), server.version.clone()))
-                .or_insert_with(new),
-        )
-    }
-}
 
 /// Forwards a request for a resource that this server does not have. Returns `failure` if no other has it.
 pub(super) async fn forward_or(

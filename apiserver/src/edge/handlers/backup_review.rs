@@ -3,37 +3,22 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::Request;
+use axum::extract::State;
 use axum::response::Response;
-use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_manifests::wire::BackupReview;
 use stoa_objects::keys;
-use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::status::StatusError;
 use stoa_registry::read::ReadRevision;
 
-use super::resources::RequestInfo;
-use super::stoa_routes;
 use crate::edge::archive_files::images;
-use crate::edge::context::ApiContext;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 use crate::edge::transport::response;
 
-pub(super) fn serves(path: &ResourcePath) -> bool {
-    (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, BackupReview::PLURAL)
-        && path.namespace.is_some()
-        && path.name.is_none()
-}
-
-pub(super) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
-    request: Request,
+pub(crate) async fn handle(
+    State(context): ApiState,
+    info: RequestInfo,
+    JsonBody(mut review): JsonBody<BackupReview>,
 ) -> Result<Response, StatusError> {
-    if info.verb != "create" {
-        let resource = GroupResource::new(GROUP, BackupReview::PLURAL);
-        return Err(StatusError::method_not_allowed(&resource, info.verb));
-    }
-    let mut review: BackupReview = stoa_routes::read_json(context, request).await?;
     let view = context.engine.view(ReadRevision::Latest).await?;
 
     let registry = context.engine.registry();
@@ -46,7 +31,7 @@ pub(super) async fn handle(
         let prefix = keys::list_prefix(&resource, info.path.namespace.as_deref());
         view.keys(&prefix).next().is_some()
     });
-    let loaded = BTreeSet::from_iter(images::list(context).into_iter().map(|image| image.name));
+    let loaded = BTreeSet::from_iter(images::list(&context).into_iter().map(|image| image.name));
     review.images.retain(|name| loaded.contains(name));
     response::object(200, &review)
 }

@@ -1,22 +1,20 @@
 //! `/apis/stoa.dev/v1/authorities`: the CA rotation endpoint, which `stoa auth rotate-ca` calls.
 
-pub(crate) mod agents;
-
-use axum::extract::Request;
+use axum::extract::State;
 use axum::response::Response;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use stoa_objects::metadata;
-use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::status::StatusError;
 
-use super::resources::RequestInfo;
-use super::stoa_routes;
 use crate::ambient;
+use crate::edge::auth::agent_cas;
 use crate::edge::auth::cert_rotation::{
     StoredRotation, read_rotation, server_progress, write_rotation,
 };
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody};
 use crate::edge::transport::response;
 use crate::pki::{CaRotation, CaRotationStage, lagging_servers};
 
@@ -26,42 +24,36 @@ const NAMES_MAX: usize = 20;
 /// Body of a request to finish.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct FinishRotationRequest {
+pub(crate) struct FinishRotationRequest {
     /// Finish even though an agent, a server or a user lacks the new CA.
     force: bool,
 }
 
-/// GET returns the rotation's status, POST starts a rotation, and POST to `new/finish` retires the
-/// old CA.
-pub(crate) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
-    request: Request,
-) -> Result<Response, StatusError> {
-    let resource_path = &info.path;
-    let sub = (
-        resource_path.name.as_deref(),
-        resource_path.subresource.as_deref(),
-    );
+/// Returns the rotation's status.
+pub(crate) async fn show(State(context): ApiState) -> Result<Response, StatusError> {
     context.store().barrier().await?;
-    match (info.verb, sub) {
-        ("list", (None, None)) => {}
-        ("create", (None, None)) => start(context).await?,
-        ("create", (Some("new"), Some("finish"))) => {
-            let finish: FinishRotationRequest = stoa_routes::read_json(context, request).await?;
-            finish_rotation(context, &finish).await?;
-        }
-        (verb, _) => {
-            let gr = GroupResource::new(&resource_path.group, &resource_path.resource);
-            return Err(StatusError::method_not_allowed(&gr, verb));
-        }
-    }
-    Ok(response::value(200, &status(context).await?))
+    Ok(response::value(200, &status(&context).await?))
+}
+
+pub(crate) async fn begin(State(context): ApiState) -> Result<Response, StatusError> {
+    context.store().barrier().await?;
+    start(&context).await?;
+    Ok(response::value(200, &status(&context).await?))
+}
+
+/// Retires the old CA.
+pub(crate) async fn finish(
+    State(context): ApiState,
+    JsonBody(finish): JsonBody<FinishRotationRequest>,
+) -> Result<Response, StatusError> {
+    context.store().barrier().await?;
+    finish_rotation(&context, &finish).await?;
+    Ok(response::value(200, &status(&context).await?))
 }
 
 /// Starts a rotation, unless one is in progress.
 async fn start(context: &ApiContext) -> Result<(), StatusError> {
-    let (earlier, revision) = match read_rotation(context) {
+    let (earlier, revision) = match read_rotation(&context.authenticator) {
         None => (None, None),
         Some(StoredRotation { revision, content }) => {
             let content = content.map_err(StatusError::internal)?;
@@ -81,7 +73,12 @@ async fn start(context: &ApiContext) -> Result<(), StatusError> {
     let now = context.cas.current();
     let now_s = context.cas.clock.issue_time(ambient::now_s())?;
     let change = CaRotation::begin(&now.serving, earlier.as_ref(), now_s);
-    write_rotation(context, &change.map_err(StatusError::internal)?, revision).await?;
+    write_rotation(
+        &context.authenticator,
+        &change.map_err(StatusError::internal)?,
+        revision,
+    )
+    .await?;
     tracing::info!("started a CA rotation");
     Ok(())
 }
@@ -91,7 +88,7 @@ async fn finish_rotation(
     context: &ApiContext,
     finish: &FinishRotationRequest,
 ) -> Result<(), StatusError> {
-    let Some(change) = read_rotation(context) else {
+    let Some(change) = read_rotation(&context.authenticator) else {
         return Err(StatusError::conflict_text(
             "no CA rotation is in progress: start one with `stoa auth rotate-ca`",
         ));
@@ -116,7 +113,7 @@ async fn finish_rotation(
         check_all_have_new_ca(context, &content).await?;
     }
     write_rotation(
-        context,
+        &context.authenticator,
         &content.with_stage(CaRotationStage::Show),
         Some(change.revision),
     )
@@ -158,7 +155,11 @@ async fn servers_behind(
 ) -> Result<Vec<(String, String)>, StatusError> {
     let members = context.store().members().await?;
     let members: Vec<String> = members.into_iter().map(|member| member.name).collect();
-    Ok(lagging_servers(change, &members, &server_progress(context)))
+    Ok(lagging_servers(
+        change,
+        &members,
+        &server_progress(&context.authenticator),
+    ))
 }
 
 /// Returns all agents that lack the new CA, then the users that servers have seen with old
@@ -169,7 +170,7 @@ async fn late_clients(
 ) -> Result<(Vec<String>, usize), StatusError> {
     // This server's memory is more recent than its record.
     let (mut users, mut count) = context.cas.late_users(NAMES_MAX, ambient::now_s());
-    let mut reports = server_progress(context);
+    let mut reports = server_progress(&context.authenticator);
     let members = context.store().members().await?;
     let others = members.iter().filter(|one| one.api_addr != context.address);
     let others = others.filter_map(|one| reports.remove(&one.name));
@@ -182,7 +183,7 @@ async fn late_clients(
     let mut names = Vec::new();
     // The recorded rotation does not apply to a cluster that was restored with different keys.
     if change.involves(&context.cas.current().serving) {
-        names = agents::without_ca(&context.store().view(), &change.to);
+        names = agent_cas::without_ca(&context.store().view(), &change.to);
     }
     let count = names.len() + count.max(users.len());
     names.extend(users);
@@ -191,7 +192,7 @@ async fn late_clients(
 
 async fn status(context: &ApiContext) -> Result<Value, StatusError> {
     let mut shown = json!({"kind": "AuthorityChange", "apiVersion": "stoa.dev/v1", "metadata": {}});
-    let Some(change) = read_rotation(context) else {
+    let Some(change) = read_rotation(&context.authenticator) else {
         return Ok(shown);
     };
     let content = change.content.map_err(StatusError::internal)?;

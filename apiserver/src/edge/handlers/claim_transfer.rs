@@ -2,7 +2,7 @@
 //! volume. They reach the files of any Pod with that claim, so they are authorised and admitted as
 //! an exec.
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -16,11 +16,10 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::paired::claim_import;
 use stoa_registry::write::WriteContext;
 
-use super::resources::RequestInfo;
 use super::{agent_proxy, exec};
 use crate::ambient;
 use crate::edge::context::ApiContext;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 use crate::edge::transport::upgrade::ProtocolUpgrade;
 use crate::edge::transport::websocket::{PROTOCOL, check_origin};
@@ -32,23 +31,13 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const NOT_LOCAL: &str =
     "is not a local volume; use the tools of its storage, or `stoa cp` with a Pod that mounts it";
 
-/// Returns `export` or `import`, if the path names one of them.
-pub(super) fn direction(path: &ResourcePath) -> Option<&'static str> {
-    let subresource = path.subresource.as_deref()?;
-    let is_claim = (&*path.group, &*path.version, &*path.resource) == ("", "v1", CLAIMS)
-        && path.namespace.is_some();
-    ["export", "import"]
-        .into_iter()
-        .find(|one| is_claim && *one == subresource)
-}
-
 /// Connects the client to the claim's agent.
-pub(super) async fn handle(
-    context: &ApiContext,
+pub(crate) async fn handle(
+    State(context): ApiState,
     info: RequestInfo,
-    direction: &str,
     request: Request,
 ) -> Result<Response, StatusError> {
+    let direction = info.subresource();
     if request.method() != http::Method::GET {
         let resource = GroupResource::new("", &format!("{CLAIMS}/{direction}"));
         return Err(StatusError::method_not_allowed(
@@ -79,14 +68,14 @@ pub(super) async fn handle(
         && ProtocolUpgrade::from_request(PROTOCOL, &request).is_some()
     {
         check_origin(request.headers())?;
-        Box::pin(prepare_import(context, (namespace, name), wanted_agent)).await?;
+        Box::pin(prepare_import(&context, (namespace, name), wanted_agent)).await?;
     }
-    let claim = read(context, ("", CLAIMS), namespace, name).await?;
+    let claim = read(&context, ("", CLAIMS), namespace, name).await?;
     let claim =
         claim.ok_or_else(|| StatusError::not_found(&GroupResource::new("", CLAIMS), name))?;
-    let volume = Box::pin(find_volume(context, &claim, name)).await?;
+    let volume = Box::pin(find_volume(&context, &claim, name)).await?;
     let agent = &volume.spec.agent;
-    Box::pin(check_agent(context, &info, name, agent)).await?;
+    Box::pin(check_agent(&context, &info, name, agent)).await?;
     if info.params.dry_run {
         return Ok(response::text(204, ""));
     }
@@ -100,7 +89,7 @@ pub(super) async fn handle(
         400 => StatusError::bad_request(text),
         _ => StatusError::unavailable(format!("agent \"{agent}\" failed ({code}): {text}")),
     };
-    let session = exec::proxy_session(context, info, (agent, &path), request, failure).await;
+    let session = exec::proxy_session(&context, info, (agent, &path), request, failure).await;
     // The agent of a host that has just died is not marked Unreachable yet.
     session.map_err(|error| match error.code() {
         503 => agent_unavailable(agent, error.message()),

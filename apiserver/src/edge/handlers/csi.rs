@@ -4,45 +4,44 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use axum::extract::Request;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use stoa_manifests::csi::{RESERVED_PREFIX, TOKENS_ATTRIBUTE};
 use stoa_manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess, config_key};
 use stoa_objects::status::StatusError;
-use stoa_objects::user::User;
 use stoa_objects::{keys, object};
 use stoa_registry::authorize::{agent_name, is_superuser};
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::paired::attachment;
 use stoa_registry::write::WriteContext;
 
-use super::{agent_config, stoa_routes, token_request};
+use super::{agent_config, token_request};
 use crate::ambient;
-use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 use crate::engine::write::WriteRequest;
 
 /// Handles an agent's request.
 pub(crate) async fn handle(
-    context: &ApiContext,
-    agent: &str,
-    user: &User,
-    request: Request,
+    State(context): ApiState,
+    Path(agent): Path<String>,
+    info: RequestInfo,
+    body: Result<JsonBody<CsiRequest>, StatusError>,
 ) -> Result<Response, StatusError> {
+    agent_config::refuse_borrowed(&context, &agent)?;
     // The response contains Secrets, so no role can grant anyone else access to it.
-    if agent_name(user) != Some(agent) && !is_superuser(user) {
+    if agent_name(&info.user) != Some(agent.as_str()) && !is_superuser(&info.user) {
         let text = format!("only agent \"{agent}\" may attach its volumes");
         return Err(StatusError::forbidden_text(text));
     }
-    let record = request.extensions().get::<AuditRecord>().cloned();
-    let body: CsiRequest = stoa_routes::read_json(context, request).await?;
-    let mut instruction = commit(context, agent, &body).await?;
+    let JsonBody(body) = body?;
+    let mut instruction = commit(&context, &agent, &body).await?;
     if let CsiRequest::Mount {
         namespace, task, ..
     } = &body
         && let CsiInstruction::Mount(access) = &mut instruction
     {
-        add_tokens(context, (namespace, task), access)?;
+        add_tokens(&context, (namespace, task), access)?;
     }
     let view = context.store().view();
     let vault = context.engine.vault();
@@ -58,7 +57,7 @@ pub(crate) async fn handle(
         read.insert(config_key("secrets", &namespace, &name), data.clone());
         secrets.insert(calls, data);
     }
-    agent_config::audit_reads(record, &read);
+    agent_config::audit_reads(info.audit, &read);
     agent_config::unaudited_response(&CsiResponse {
         instruction,
         secrets,

@@ -5,9 +5,7 @@
 
 pub(crate) mod usage;
 
-use std::sync::Arc;
-
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
@@ -17,16 +15,14 @@ use stoa_manifests::codec;
 use stoa_manifests::kinds::{GROUP, Task};
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusCause, StatusError};
-use stoa_objects::task_subresources::SESSION_SUBRESOURCES;
 use stoa_objects::user::RequestAttributes;
 use stoa_registry::plugins::host_permissions::AGENT_USERS;
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 
 use super::console::attributes;
-use super::resources::RequestInfo;
 use super::{agent_proxy, pod_container};
 use crate::edge::context::ApiContext;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 use crate::engine::unstored::UnstoredRequest;
@@ -43,21 +39,13 @@ const PONG: [u8; 6] = [FIN | OPCODE_PONG, MASK, 0, 0, 0, 0];
 /// The size of a TLS record.
 const INPUT_BUFFER_BYTES: usize = 16 << 10;
 
-/// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
-/// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
-/// need `create`.
-pub(crate) fn required_verb(resource_path: &ResourcePath) -> Option<&'static str> {
-    let name = resource_path.task_subresource()?;
-    SESSION_SUBRESOURCES.contains(&name).then_some("create")
-}
-
 /// Connects the client to the task's agent.
 pub(crate) async fn handle(
-    context: &Arc<ApiContext>,
+    State(context): ApiState,
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let subresource = info.path.subresource.as_deref().unwrap_or_default();
+    let subresource = info.subresource();
     let name = info.path.name.as_deref().unwrap_or_default();
     if !matches!(*request.method(), Method::GET | Method::POST) {
         let gr = GroupResource::new(GROUP, &format!("tasks/{subresource}"));
@@ -68,9 +56,9 @@ pub(crate) async fn handle(
     }
     // These errors come first: kubectl retries a refused WebSocket with SPDY, and shows only the
     // second error.
-    let task = agent_proxy::get_task(context, &info, name).await?;
+    let task = agent_proxy::get_task(&context, &info, name).await?;
     let options = session_options(subresource, &info.params);
-    admit(context, &info, &task, (subresource, options)).await?;
+    admit(&context, &info, &task, (subresource, options)).await?;
     let agent = agent_proxy::task_agent(&task, name)?;
     if info.path.is_pod() && subresource == "exec" {
         pod_container::check_running(&task, &info.params)?;
@@ -80,7 +68,7 @@ pub(crate) async fn handle(
     let subresource = subresource.to_owned();
     let name = name.to_owned();
     let failure = |code, text: &str| agent_proxy::agent_failure(code, &subresource, &name, text);
-    proxy_session(context, info, (agent, &path), request, failure).await
+    proxy_session(&context, info, (agent, &path), request, failure).await
 }
 
 /// Runs the admission of a subresource, with its options, as for a Pod of the Task's name. No Task may
@@ -152,7 +140,7 @@ pub(crate) async fn proxy_session(
     request: Request,
     failure: impl FnOnce(u16, &str) -> StatusError,
 ) -> Result<Response, StatusError> {
-    let subresource = info.path.subresource.as_deref().unwrap_or_default();
+    let subresource = info.subresource();
     let switch = ProtocolUpgrade::from_request(PROTOCOL, &request).ok_or_else(|| {
         // The console sends a refused handshake again without the upgrade, to learn the reason.
         let cause = StatusCause {
@@ -289,30 +277,6 @@ fn forwarded_headers(client: &HeaderMap) -> HeaderMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::edge::transport::request_info::{self, PathTarget};
-
-    #[test]
-    fn every_method_requires_the_create_verb() {
-        for (path, expected) in [
-            (
-                "/apis/stoa.dev/v1/namespaces/a/tasks/x/exec",
-                Some("create"),
-            ),
-            (
-                "/apis/stoa.dev/v1/namespaces/a/tasks/x/portforward",
-                Some("create"),
-            ),
-            ("/apis/stoa.dev/v1/namespaces/a/tasks/x/log", None),
-            ("/apis/stoa.dev/v1/namespaces/a/tasks/x", None),
-            ("/apis/other.dev/v1/namespaces/a/tasks/x/exec", None),
-            ("/api/v1/namespaces/a/pods/x/exec", Some("create")),
-        ] {
-            let PathTarget::Resource(resource_path) = request_info::target(path) else {
-                panic!("{path} is no resource");
-            };
-            assert_eq!(required_verb(&resource_path), expected, "{path}");
-        }
-    }
 
     #[test]
     fn the_request_forwarded_to_the_agent() {

@@ -2,28 +2,25 @@
 //! `queue`. Another crate computes them through a client that acts as the caller, so they show nothing
 //! that the caller may not read. Only the queue's timelines add anonymous amounts of other work.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use axum::extract::State;
 use axum::response::Response;
-use futures::future::LocalBoxFuture;
 use http::Uri;
 use serde_json::{Value, json};
 use stoa_client::FailureStatus;
-use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_objects::params::Params;
-use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
-use tokio_util::sync::CancellationToken;
 
-use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;
-use crate::edge::pipeline::ApiHandler;
-use crate::edge::transport::in_process_client::InProcessClient;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::explanations::{ExplanationRequest, ExplanationRoutes};
+use crate::edge::extract::{ApiState, RequestInfo};
+use crate::edge::problem_counts::ProblemCount;
+use crate::edge::transport::in_process_client::{ApiService, InProcessClient};
 use crate::edge::transport::response;
-use crate::fair::FairQueueLimits;
-use crate::flow_control::{RequestLimiter, flow_name};
+use crate::flow_control::flow_name;
 
 /// Time limit for an explanation, from when it has its permit.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,123 +29,15 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// all of them would exceed a modest burst. With none, a throttle would hardly slow its caller.
 const PROBLEMS_LIMITED_READS: u64 = 10;
 
-/// Each `why` takes a thread, and may hold all Pods of a namespace.
-const WHY_LIMITS: FairQueueLimits = FairQueueLimits {
-    permits: 8,
-    flow_permits: 4,
-    waiting: 2_048,
-    flow_waiting: 512,
-};
-
-/// Each `whatif` takes a core, and holds a copy of the cluster.
-const WHAT_IF_LIMITS: FairQueueLimits = FairQueueLimits {
-    permits: 1,
-    flow_permits: 1,
-    waiting: 4,
-    flow_waiting: 2,
-};
-
-/// Long enough for a cancelled `whatif` to end, when a user enters the next weight.
-const WHAT_IF_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What a caller wants explained.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ExplanationRequest {
-    /// The state of an object.
-    Why {
-        /// The object's API path.
-        path: String,
-        /// The singular name of its kind, if the kind is stored.
-        singular: Option<String>,
-    },
-    /// What needs attention.
-    Problems {
-        /// Without it, all namespaces in which the caller may list objects.
-        namespace: Option<String>,
-        /// Only the problems of the kind with this plural.
-        resource: Option<String>,
-    },
-    /// How many objects have each problem of the whole cluster.
-    ProblemCounts,
-    /// The work that waits.
-    Queue {
-        /// Without it, all namespaces in which the caller may list objects.
-        namespace: Option<String>,
-        /// Only the work of this pool and its descendants.
-        pool: Option<String>,
-        /// The maximum number of items, or 0 for the default.
-        limit: usize,
-        /// If set, adds the timelines of the agents whose names contain this text.
-        timeline: Option<String>,
-    },
-    /// The effect of a new weight.
-    WhatIf {
-        /// The pool's name.
-        pool: String,
-        /// The parameter `weight`, not yet parsed.
-        weight: String,
-    },
-}
-
-/// Computes explanations.
-pub trait ExplanationSource: std::fmt::Debug + Send + Sync {
-    /// Returns the response body. The future has a thread of its own and may block, but must end
-    /// soon after `cancelled`. `client` acts as the caller, and `server` may read everything.
-    fn explain(
-        &self,
-        client: kube::Client,
-        server: kube::Client,
-        request: ExplanationRequest,
-        cancelled: CancellationToken,
-    ) -> LocalBoxFuture<'_, Result<Value, FailureStatus>>;
-}
-
-/// The source of explanations, and their permits.
-///
-/// An explanation holds no ordinary request permit, since its own reads would wait for those.
-#[derive(Debug)]
-pub(crate) struct ExplanationRoutes {
-    source: Arc<dyn ExplanationSource>,
-    why: Arc<RequestLimiter>,
-    what_if: Arc<RequestLimiter>,
-}
-
-impl ExplanationRoutes {
-    pub(crate) fn new(source: Arc<dyn ExplanationSource>, queue_timeout: Duration) -> Self {
-        Self {
-            source,
-            why: RequestLimiter::new(WHY_LIMITS, queue_timeout),
-            what_if: RequestLimiter::new(WHAT_IF_LIMITS, WHAT_IF_QUEUE_TIMEOUT),
-        }
-    }
-}
-
-/// Returns true if this module routes the path.
-pub(crate) fn serves(path: &ResourcePath) -> bool {
-    match path.subresource.as_deref() {
-        Some("why") => true,
-        Some("whatif") => {
-            (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, "resourcepools")
-                && path.namespace.is_none()
-        }
-        Some(_) => false,
-        None => {
-            (&*path.group, &*path.version) == (GROUP, VERSION)
-                && matches!(&*path.resource, "problems" | "queue")
-                && (&path.namespace, &path.name) == (&None, &None)
-        }
-    }
-}
-
 /// Handles a request that was authorised as one for the object itself.
 pub(crate) async fn handle(
-    context: &Arc<ApiContext>,
+    State(context): ApiState,
     info: RequestInfo,
-    uri: &Uri,
+    uri: Uri,
 ) -> Result<Response, StatusError> {
     let routes = context.explanations.as_ref();
     let routes = routes.ok_or_else(StatusError::no_such_resource)?;
-    let request = parse(context, &info, uri)?;
+    let request = parse(&context, &info, &uri)?;
     let (limiter, advice) = match request {
         ExplanationRequest::Why { .. } | ExplanationRequest::ProblemCounts => {
             (&routes.why, "try again")
@@ -162,13 +51,13 @@ pub(crate) async fn handle(
         ),
     };
     let permit = limiter.acquire(flow_name(&info.user)).await?;
-    let api = ApiHandler::new(Arc::clone(context));
+    let api = api(&context)?;
     let client = if matches!(request, ExplanationRequest::Problems { .. }) {
         InProcessClient::exempt_after(api, info.user, PROBLEMS_LIMITED_READS)
     } else {
         InProcessClient::client(api, info.user)
     };
-    match run(context, routes, client, request, permit).await {
+    match run(&context, routes, client, request, permit).await {
         Ok(Ok(body)) => Ok(response::value(200, &body)),
         Ok(Err(failure)) => Ok(failure_response(&failure)),
         Err(ExplanationError::Late) => {
@@ -182,9 +71,15 @@ pub(crate) async fn handle(
 }
 
 /// Counts the problems of the whole cluster, with the server's own permissions.
-pub(crate) async fn count_problems(context: &Arc<ApiContext>) -> Option<Value> {
+pub(super) async fn problem_counts(context: &Arc<ApiContext>) -> Vec<ProblemCount> {
+    let own = Arc::clone(context);
+    let count = async move { count_problems(&own).await };
+    context.problem_counts.current(count).await
+}
+
+async fn count_problems(context: &Arc<ApiContext>) -> Option<Value> {
     let routes = context.explanations.as_ref()?;
-    let api = ApiHandler::new(Arc::clone(context));
+    let api = api(context).ok()?;
     let client = InProcessClient::exempt_after(api, User::controllers(), 0);
     run(
         context,
@@ -196,6 +91,15 @@ pub(crate) async fn count_problems(context: &Arc<ApiContext>) -> Option<Value> {
     .await
     .ok()?
     .ok()
+}
+
+fn api(context: &ApiContext) -> Result<Arc<ApiService>, StatusError> {
+    let api = context.api.get().and_then(Weak::upgrade);
+    api.ok_or_else(shutting_down)
+}
+
+fn shutting_down() -> StatusError {
+    StatusError::unavailable("the server is shutting down")
 }
 
 enum ExplanationError {
@@ -211,7 +115,7 @@ async fn run(
     request: ExplanationRequest,
     permit: impl Send + 'static,
 ) -> Result<Result<Value, FailureStatus>, ExplanationError> {
-    let api = ApiHandler::new(Arc::clone(context));
+    let api = api(context).map_err(ExplanationError::Failed)?;
     let server = InProcessClient::client(api, User::controllers());
     let source = Arc::clone(&routes.source);
     let cancelled = context.shutdown.child_token();
@@ -225,7 +129,7 @@ async fn run(
     });
     let failure = match tokio::time::timeout(TIMEOUT, work).await {
         Ok(Ok(Some(outcome))) => return Ok(outcome),
-        Ok(Ok(None)) => StatusError::unavailable("the server is shutting down"),
+        Ok(Ok(None)) => shutting_down(),
         Ok(Err(panicked)) => StatusError::internal(panicked),
         Err(_elapsed) => return Err(ExplanationError::Late),
     };
@@ -239,8 +143,7 @@ fn parse(
 ) -> Result<ExplanationRequest, StatusError> {
     let RequestInfo { path, verb, .. } = info;
     if *verb != if path.name.is_some() { "get" } else { "list" } {
-        let resource = GroupResource::new(&path.group, &path.resource);
-        return Err(StatusError::method_not_allowed(&resource, verb));
+        return Err(info.not_allowed());
     }
     if path.name.is_none() && path.resource == "queue" {
         return parse_queue(&info.params);

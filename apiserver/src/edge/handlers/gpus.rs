@@ -1,5 +1,6 @@
 //! `gpus`: the cards of all agents. Every user may list them, so it does not say who has one.
 
+use axum::extract::State;
 use axum::response::Response;
 use serde_json::json;
 use stoa_manifests::kinds::gpu::{GpuCard, ListedGpu};
@@ -8,10 +9,10 @@ use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::read::ReadRevision;
 
-use crate::edge::context::ApiContext;
+use crate::edge::extract::ApiState;
 use crate::edge::transport::response;
 
-pub(super) async fn list(context: &ApiContext) -> Result<Response, StatusError> {
+pub(crate) async fn list(State(context): ApiState) -> Result<Response, StatusError> {
     let view = context.engine.view(ReadRevision::Latest).await?;
     let prefix = keys::resource_prefix(GROUP, "agents");
     // Most agents have no GPU, and need not be parsed.

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
+use axum::extract::{MatchedPath, Path, Query, State};
 use axum::response::Response;
 use serde_json::json;
 use stoa_objects::keys;
-use stoa_objects::user::User;
 
+use super::explanations;
+use crate::edge::auth::expiries;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, Caller};
 use crate::edge::transport::response;
-use crate::edge::{expiries, problem_counts};
 
 /// How long a readiness check waits for a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,7 +23,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const MINOR: &str = "35";
 
 /// `GET /version`.
-pub(crate) fn version() -> Response {
+pub(crate) async fn version() -> Response {
     let git = format!("v1.{MINOR}.0+stoa-{}", env!("CARGO_PKG_VERSION"));
     let value = json!({
         "major": "1", "minor": MINOR, "gitVersion": git, "gitCommit": "", "gitTreeState": "clean",
@@ -51,45 +54,46 @@ impl HealthzCheck {
 /// `GET /healthz`, `/livez` and `/readyz`. `check` selects one check; `query` may exclude some.
 /// Only users who may read metrics see why a check fails.
 pub(crate) async fn health(
-    context: &Arc<ApiContext>,
-    user: Option<&User>,
-    kind: &str,
-    check: Option<&str>,
-    query: &str,
+    State(context): ApiState,
+    Extension(caller): Extension<Caller>,
+    route: MatchedPath,
+    check: Option<Path<String>>,
+    Query(query): Query<Vec<(String, String)>>,
 ) -> Response {
+    let kind = route.as_str().split('/').nth(1).unwrap_or_default();
     let mut checks = match kind {
-        "readyz" => readiness_checks(context).await,
-        "livez" => liveness_checks(context),
+        "readyz" => readiness_checks(&context).await,
+        "livez" => liveness_checks(&context),
         _ => vec![HealthzCheck::passed("ping")],
     };
     let mut warnings = Vec::new();
     if context
         .engine
         .authorizer()
-        .authorize_path(user, "get", "/metrics")
+        .authorize_path(caller.user.as_ref(), "get", "/metrics")
         .is_ok()
     {
         // A probe must stay cheap, so the list of problems is counted only on request.
-        let wants_list = kind == "readyz" && check.is_none() && is_verbose(query);
-        warnings = problem_lines(context, wants_list).await;
+        let wants_list = kind == "readyz" && check.is_none() && is_verbose(&query);
+        warnings = problem_lines(&context, wants_list).await;
     } else {
         for failure in checks.iter_mut().filter_map(|one| one.failure.as_mut()) {
             "reason withheld".clone_into(failure);
         }
     }
     match check {
-        Some(name) => single_check_response(&checks, name),
-        None => all_checks_response(&checks, kind, query, &warnings),
+        Some(Path(name)) => single_check_response(&checks, &name),
+        None => all_checks_response(&checks, kind, &query, &warnings),
     }
 }
 
 /// `GET /metrics/slis`: the checks as Kubernetes' metric, which kube-prometheus scrapes.
-pub(crate) async fn metrics(context: &ApiContext) -> Response {
+pub(crate) async fn metrics(State(context): ApiState) -> Response {
     const NAME: &str = "kubernetes_healthcheck";
     let mut text = format!("# HELP {NAME} 1 if this check passes.\n# TYPE {NAME} gauge\n");
     for (kind, checks) in [
-        ("livez", liveness_checks(context)),
-        ("readyz", readiness_checks(context).await),
+        ("livez", liveness_checks(&context)),
+        ("readyz", readiness_checks(&context).await),
     ] {
         for HealthzCheck { name, failure } in checks {
             let value = u8::from(failure.is_none());
@@ -101,7 +105,7 @@ pub(crate) async fn metrics(context: &ApiContext) -> Response {
 
 /// Returns this server's own warnings, and then the counts of the cluster's other problems.
 async fn problem_lines(context: &Arc<ApiContext>, wants_list: bool) -> Vec<String> {
-    let own = expiries::warnings(context);
+    let own = expiries::warnings(&context.authenticator);
     let mut lines = Vec::from_iter(
         own.iter()
             .map(|warning| format!("{}; {}", warning.message, warning.advice)),
@@ -109,7 +113,7 @@ async fn problem_lines(context: &Arc<ApiContext>, wants_list: bool) -> Vec<Strin
     if !wants_list {
         return lines;
     }
-    for problem in problem_counts::current(context).await {
+    for problem in explanations::problem_counts(context).await {
         let shown = own
             .iter()
             .filter(|warning| warning.reason == problem.reason);
@@ -123,10 +127,8 @@ async fn problem_lines(context: &Arc<ApiContext>, wants_list: bool) -> Vec<Strin
     lines
 }
 
-fn is_verbose(query: &str) -> bool {
-    query
-        .split('&')
-        .any(|pair| pair.split('=').next() == Some("verbose"))
+fn is_verbose(query: &[(String, String)]) -> bool {
+    query.iter().any(|(key, _)| key == "verbose")
 }
 
 fn single_check_response(checks: &[HealthzCheck], name: &str) -> Response {
@@ -147,14 +149,14 @@ fn single_check_response(checks: &[HealthzCheck], name: &str) -> Response {
 fn all_checks_response(
     checks: &[HealthzCheck],
     kind: &str,
-    query: &str,
+    query: &[(String, String)],
     warnings: &[String],
 ) -> Response {
-    let pairs: Vec<(&str, &str)> = query
-        .split('&')
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-        .collect();
-    let excluded = |name: &str| pairs.contains(&("exclude", name));
+    let excluded = |name: &str| {
+        query
+            .iter()
+            .any(|(key, value)| key == "exclude" && value == name)
+    };
     let fails = |one: &HealthzCheck| one.failure.is_some() && !excluded(one.name);
     let failed = checks.iter().any(fails);
     if !failed && !is_verbose(query) {

@@ -1,9 +1,7 @@
 //! `POST …/agents/NAME/heartbeat` and `GET …/heartbeats`. A heartbeat counts only if it comes from the
 //! process that holds the Agent's identity (decision 065).
 
-use std::sync::Arc;
-
-use axum::extract::Request;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -15,12 +13,13 @@ use stoa_manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
 use stoa_objects::object;
 use stoa_objects::status::{GroupResource, StatusError};
 
-use super::{join, node_lease, stoa_routes};
+use super::{join, node_lease};
 use crate::ambient;
 use crate::edge::agent_conditions::{self, agent_key};
 use crate::edge::archive_files;
 use crate::edge::auth::restored;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody};
 use crate::edge::transport::response;
 use crate::heartbeats::LeaderRequest;
 
@@ -64,56 +63,55 @@ impl StoredIdentity {
     }
 }
 
-pub(super) async fn handle(
-    context: &Arc<ApiContext>,
-    agent: &str,
-    request: Request,
+pub(crate) async fn handle(
+    State(context): ApiState,
+    Path(agent): Path<String>,
+    JsonBody(heartbeat): JsonBody<Heartbeat>,
 ) -> Result<Response, StatusError> {
-    let heartbeat: Heartbeat = stoa_routes::read_json(context, request).await?;
-    let mut stored = StoredIdentity::read(context, agent);
+    let mut stored = StoredIdentity::read(&context, &agent);
     if (stored.as_ref()).is_none_or(|stored| stored.other_holder(&heartbeat).is_some()) {
         // This replica may lag behind the one where the agent has just registered.
         context.store().barrier().await?;
-        stored = StoredIdentity::read(context, agent);
+        stored = StoredIdentity::read(&context, &agent);
     }
     let holder = stored.as_ref().and_then(|it| it.other_holder(&heartbeat));
-    let from_leader = send_to_leader(context, agent, &heartbeat, holder).await?;
+    let from_leader = send_to_leader(&context, &agent, &heartbeat, holder).await?;
     // The agent then registers again.
-    let deleted = || StatusError::not_found(&GroupResource::new(GROUP, "agents"), agent);
+    let deleted = || StatusError::not_found(&GroupResource::new(GROUP, "agents"), &agent);
     let stored = stored.ok_or_else(deleted)?;
     if let Some(copy) = &heartbeat.former_revocations {
-        Box::pin(restored::restore_revocations(context, copy)).await?;
+        Box::pin(restored::restore_revocations(&context.authenticator, copy)).await?;
     }
     let ack = HeartbeatAck {
         servers: context.servers().await,
         cluster: context.store().cluster_id().to_string(),
-        ca_set_id: join::ca_version(context),
+        ca_set_id: join::ca_version(&context),
         routing: codec::from_slice(&from_leader).ok(),
         holder: codec::from_slice(&from_leader).ok(),
-        archives_version: archive_files::images::version(context),
+        archives_version: archive_files::images::version(&context),
         revocations: (heartbeat.revocations_version)
-            .and_then(|known| restored::copy_revocations(context, known)),
+            .and_then(|known| restored::copy_revocations(&context.authenticator, known)),
     };
     if ack.holder.is_none() {
-        node_lease::renew_if_due(context, agent);
-        update_conditions(context, agent, &stored, &heartbeat).await;
+        node_lease::renew_if_due(&context, &agent);
+        update_conditions(&context, &agent, &stored, &heartbeat).await;
     }
     let duplicate = heartbeat.duplicate_address.as_deref();
     match (stored.has(DUPLICATE_HOST), duplicate) {
         (false, Some(address)) => {
             let problem = ("CopiedDataDirectory", duplicate_message(address));
-            agent_conditions::write(context, agent, DUPLICATE_HOST, Some(problem)).await;
+            agent_conditions::write(&context.engine, &agent, DUPLICATE_HOST, Some(problem)).await;
         }
-        (true, None) if is_duplicate_gone(context, agent).await => {
-            agent_conditions::write(context, agent, DUPLICATE_HOST, None).await;
+        (true, None) if is_duplicate_gone(&context, &agent).await => {
+            agent_conditions::write(&context.engine, &agent, DUPLICATE_HOST, None).await;
         }
         (true, _) | (false, None) => {}
     }
     response::object(200, &ack)
 }
 
-pub(super) async fn ages(context: &ApiContext) -> Result<Response, StatusError> {
-    let response = call_leader(context, &LeaderRequest::Ages).await?;
+pub(crate) async fn ages(State(context): ApiState) -> Result<Response, StatusError> {
+    let response = call_leader(&context, &LeaderRequest::Ages).await?;
     let ages: HeartbeatAges = codec::from_slice(&response).map_err(StatusError::internal)?;
     response::object(200, &ages)
 }
@@ -154,7 +152,7 @@ async fn update_conditions(
     heartbeat: &Heartbeat,
 ) {
     if stored.has(AUTHENTICATION_FAILED) {
-        agent_conditions::write(context, agent, AUTHENTICATION_FAILED, None).await;
+        agent_conditions::write(&context.engine, agent, AUTHENTICATION_FAILED, None).await;
     }
 
     let now_s = ambient::now().as_second();
@@ -167,9 +165,9 @@ async fn update_conditions(
         CLOCK_OFFSET_MAX_S
     };
     let is_skewed = offset_s.unsigned_abs() > offset_max_s;
-    if is_skewed != was_skewed && context.is_clock_trusted() {
+    if is_skewed != was_skewed && context.authenticator.is_clock_trusted() {
         let problem = is_skewed.then(|| skew_problem(&context.store().status().name, offset_s));
-        agent_conditions::write(context, agent, CLOCK_SKEWED, problem).await;
+        agent_conditions::write(&context.engine, agent, CLOCK_SKEWED, problem).await;
     }
 }
 

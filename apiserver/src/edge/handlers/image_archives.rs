@@ -1,61 +1,67 @@
 //! `imagearchives`: the archives of `stoa image load`, for agents that join later. A loaded name
 //! holds for all namespaces, so only a permission for the whole cluster grants these routes.
 
-use axum::extract::Request;
+use axum::body::Body;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use bytes::Bytes;
-use stoa_manifests::kinds::GROUP;
 use stoa_manifests::wire::{ArchivedImage, ArchivedImageList};
-use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::status::StatusError;
 use stoa_store::TxnOp;
 use uuid::Uuid;
 
-use super::resources::RequestInfo;
-use super::stoa_routes;
 use crate::edge::archive_files;
-use crate::edge::archive_files::images::{self, CHUNKS_MAX, PREFIX};
-use crate::edge::audit::AuditRecord;
-use crate::edge::auth::cert_rotation::txn;
+use crate::edge::archive_files::images::{self, PREFIX};
+use crate::edge::chunk_files::CHUNKS_MAX;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
+use crate::edge::store_txn::txn;
 use crate::edge::transport::response;
 
 /// Longer than a registry, a repository and a tag together.
 const NAME_BYTES_MAX: usize = 512;
 
-pub(super) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
-    request: Request,
+pub(crate) async fn show(
+    State(context): ApiState,
+    info: RequestInfo,
 ) -> Result<Response, StatusError> {
+    refuse_dry_run(&info)?;
+    respond(&context, list(&context, info.params.other("name")).await?)
+}
+
+pub(crate) async fn add(
+    State(context): ApiState,
+    info: RequestInfo,
+    JsonBody(added): JsonBody<ArchivedImageList>,
+) -> Result<Response, StatusError> {
+    refuse_dry_run(&info)?;
+    let puts = added.items.iter().map(put).collect::<Result<_, _>>()?;
+    context.store().txn(txn(puts)).await?;
+    respond(&context, added.items)
+}
+
+pub(crate) async fn remove(
+    State(context): ApiState,
+    info: RequestInfo,
+) -> Result<Response, StatusError> {
+    refuse_dry_run(&info)?;
+    let name = info.params.other("name").unwrap_or_default();
+    let items = list(&context, Some(name)).await?;
+    if !items.is_empty() {
+        let delete = TxnOp::Delete { key: key(name) };
+        context.store().txn(txn(vec![delete])).await?;
+    }
+    respond(&context, items)
+}
+
+pub(super) fn refuse_dry_run(info: &RequestInfo) -> Result<(), StatusError> {
     if info.params.dry_run {
         return Err(StatusError::bad_request("images do not support dryRun"));
     }
-    let path = &info.path;
-    let items = match (info.verb, path.name.as_deref(), path.subresource.as_deref()) {
-        ("create" | "get", Some(archive), Some("chunk")) => {
-            return transfer_chunk(context, info, archive_id(archive)?, request).await;
-        }
-        ("list", None, None) => list(context, info.params.other("name")).await?,
-        ("create", None, None) => {
-            let ArchivedImageList { items, .. } = stoa_routes::read_json(context, request).await?;
-            let puts = items.iter().map(put).collect::<Result<_, _>>()?;
-            context.store().txn(txn(puts)).await?;
-            items
-        }
-        ("deletecollection", None, None) => {
-            let name = info.params.other("name").unwrap_or_default();
-            let items = list(context, Some(name)).await?;
-            if !items.is_empty() {
-                let delete = TxnOp::Delete { key: key(name) };
-                context.store().txn(txn(vec![delete])).await?;
-            }
-            items
-        }
-        (verb, _, _) => {
-            let resource = GroupResource::new(GROUP, &path.resource);
-            return Err(StatusError::method_not_allowed(&resource, verb));
-        }
-    };
+    Ok(())
+}
+
+fn respond(context: &ApiContext, items: Vec<ArchivedImage>) -> Result<Response, StatusError> {
     let cluster = context.store().cluster_id().to_string();
     response::object(200, &ArchivedImageList { items, cluster })
 }
@@ -91,15 +97,15 @@ fn put(image: &ArchivedImage) -> Result<TxnOp, StatusError> {
     })
 }
 
-async fn transfer_chunk(
-    context: &ApiContext,
-    info: &RequestInfo,
-    archive: Uuid,
-    request: Request,
+pub(crate) async fn transfer_chunk(
+    State(context): ApiState,
+    Path(archive): Path<String>,
+    info: RequestInfo,
+    body: Body,
 ) -> Result<Response, StatusError> {
-    if let Some(record) = request.extensions().get::<AuditRecord>() {
-        record.omit_bodies();
-    }
+    refuse_dry_run(&info)?;
+    let archive = archive_id(&archive)?;
+    info.omit_audited_bodies();
     let index = info.params.other("index").and_then(|it| it.parse().ok());
     let index = index.ok_or_else(|| StatusError::bad_request("index: expected a number"))?;
     let files = &context.image_files;
@@ -107,7 +113,7 @@ async fn transfer_chunk(
     if info.verb == "create" {
         let chunk = context
             .body_reader
-            .receive(request.into_body(), ArchivedImage::CHUNK_BYTES)
+            .receive(body, ArchivedImage::CHUNK_BYTES)
             .await?;
         files.write(&file, chunk).await.map_err(|error| {
             StatusError::internal(format!("the server cannot store the archive: {error}"))
@@ -119,7 +125,7 @@ async fn transfer_chunk(
         Err(_) if info.params.flag("local") => None,
         Err(_) => {
             let path = ArchivedImage::chunk_path(&archive.to_string(), index);
-            archive_files::from_peers(context, &path).await
+            archive_files::from_peers(&context, &path).await
         }
     };
     let chunk = chunk.ok_or_else(|| {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::Request;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use k8s_openapi::api::networking::v1::Ingress;
 use stoa_manifests::codec;
@@ -15,33 +15,31 @@ use stoa_manifests::wire::{
     IngressSecretsResponse, config_key, is_builtin_ingress,
 };
 use stoa_objects::status::StatusError;
-use stoa_objects::user::User;
 use stoa_objects::{keys, object};
 use stoa_registry::authorize::{agent_name, is_superuser};
 use stoa_registry::vault::Vault;
 use stoa_store::StoreView;
 
-use super::{agent_config, stoa_routes};
-use crate::edge::audit::AuditRecord;
-use crate::edge::context::ApiContext;
+use super::agent_config;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 
 /// A longer value is left out, which bounds the response. Real chains have a few kilobytes.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// Handles an agent's request.
 pub(crate) async fn handle(
-    context: &ApiContext,
-    agent: &str,
-    user: &User,
-    request: Request,
+    State(context): ApiState,
+    Path(agent): Path<String>,
+    info: RequestInfo,
+    body: Result<JsonBody<IngressSecretsRequest>, StatusError>,
 ) -> Result<Response, StatusError> {
+    agent_config::refuse_borrowed(&context, &agent)?;
     // The response contains private keys, so no role can grant anyone else access to it.
-    if agent_name(user) != Some(agent) && !is_superuser(user) {
+    if agent_name(&info.user) != Some(agent.as_str()) && !is_superuser(&info.user) {
         let text = format!("only agent \"{agent}\" may read the Secrets of Ingresses here");
         return Err(StatusError::forbidden_text(text));
     }
-    let record = request.extensions().get::<AuditRecord>().cloned();
-    let body: IngressSecretsRequest = stoa_routes::read_json(context, request).await?;
+    let JsonBody(body) = body?;
     if body.secrets.len() > INGRESS_SECRETS_MAX {
         let text = format!("secrets: at most {INGRESS_SECRETS_MAX} in one request");
         return Err(StatusError::bad_request(text));
@@ -59,7 +57,7 @@ pub(crate) async fn handle(
         }
         secrets.push(result);
     }
-    agent_config::audit_reads(record, &read);
+    agent_config::audit_reads(info.audit, &read);
     agent_config::unaudited_response(&IngressSecretsResponse { secrets })
 }
 

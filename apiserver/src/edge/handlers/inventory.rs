@@ -1,7 +1,7 @@
 //! `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent reports its runs and volumes to a cluster
 //! that may have been restored from a snapshot.
 
-use axum::extract::Request;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use stoa_manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck};
 use stoa_objects::status::StatusError;
@@ -9,9 +9,8 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::verbs::inventory;
 use stoa_registry::write as writes;
 
-use super::stoa_routes;
 use crate::ambient;
-use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody};
 use crate::edge::transport::response;
 use crate::engine::write;
 
@@ -21,11 +20,10 @@ use crate::engine::write;
 /// 400 for a malformed body, 404 if the agent is not registered, 409 if the inventory is for
 /// another cluster, 413 for too many runs.
 pub(crate) async fn handle(
-    context: &ApiContext,
-    agent: &str,
-    request: Request,
+    State(context): ApiState,
+    Path(agent): Path<String>,
+    JsonBody(reported): JsonBody<AgentInventory>,
 ) -> Result<Response, StatusError> {
-    let reported: AgentInventory = stoa_routes::read_json(context, request).await?;
     let cluster = context.store().cluster_id().to_string();
     if reported.cluster != cluster {
         let text = format!(
@@ -43,7 +41,7 @@ pub(crate) async fn handle(
     context.store().barrier().await?;
     let own = write::WriteRequest::internal(ambient::now(), ambient::seed());
     let plan = |staged: &mut StagedTxn, context: &mut writes::WriteContext<'_>| {
-        inventory::apply(staged, context, agent, &reported)
+        inventory::apply(staged, context, &agent, &reported)
     };
     context.engine.write(&own, &plan).await?;
     response::object(200, &InventoryAck { cluster })

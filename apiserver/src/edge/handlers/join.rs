@@ -1,11 +1,10 @@
 //! `POST /apis/stoa.dev/v1/join`: exchanges a token and a certificate request for a certificate. A
 //! server also becomes a member of the Raft group.
 
-mod restored;
-
-use axum::extract::Request;
+use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
+use http::HeaderMap;
 use serde_json::Value;
 use stoa_manifests::data_version::DataVersion;
 use stoa_manifests::kinds::GROUP;
@@ -13,25 +12,23 @@ use stoa_manifests::names;
 use stoa_manifests::token::{JoinRole, JoinToken};
 use stoa_manifests::wire::{JoinRequest, JoinResponse};
 use stoa_objects::status::StatusError;
-use stoa_objects::user::{PROVISIONED_AGENTS, User};
 use stoa_objects::{keys, object};
 use stoa_registry::authorize;
 use stoa_registry::data_version::stored_version;
 use stoa_registry::read::ReadRevision;
 use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::write::WriteContext;
-use stoa_store::{KvItem, NewMember, StoreView, Txn, TxnGuard, TxnOp, TxnOutcome};
+use stoa_store::{KvItem, NewMember, Txn, TxnOp, TxnOutcome};
 
-use super::stoa_routes;
 use crate::edge::auth::join_tokens;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
+use crate::edge::store_txn::unchanged_guard;
+use crate::edge::transport::agent_client::AGENT_NAME;
 use crate::edge::transport::response;
 use crate::engine::write::WriteRequest;
-use crate::pki::{CertIdentity, CertSubject, ClusterCa, PkiError};
+use crate::pki::{CertSubject, ClusterCa, PkiError};
 use crate::{ambient, authn};
-
-/// The name in every agent's certificate, which servers check when they connect to agents.
-pub(crate) const AGENT_NAME: &str = "stoa-agent";
 
 /// The length of a host name with a port.
 pub(super) const ADDRESS_CHARS_MAX: usize = 260;
@@ -40,16 +37,16 @@ pub(super) const ADDRESS_CHARS_MAX: usize = 260;
 const CLAIM_ATTEMPTS: u32 = 8;
 
 pub(crate) async fn handle(
-    context: &ApiContext,
-    user: &User,
-    request: Request,
+    State(context): ApiState,
+    info: RequestInfo,
+    headers: HeaderMap,
+    JsonBody(join_request): JsonBody<JoinRequest>,
 ) -> Result<Response, StatusError> {
-    let token = join_tokens::from_headers(request.headers());
-    let join_request: JoinRequest = stoa_routes::read_json(context, request).await?;
+    let token = join_tokens::from_headers(&headers);
     let role = JoinRole::parse(&join_request.role)
         .ok_or_else(|| StatusError::bad_request("role: must be `agent` or `server`"))?;
     // Administrators need no token.
-    if authn::joiner_role(user).is_some_and(|granted| granted != role) {
+    if authn::joiner_role(&info.user).is_some_and(|granted| granted != role) {
         return Err(StatusError::forbidden_text(format!(
             "this token is not valid for role `{}`; use a token for that role",
             join_request.role
@@ -57,7 +54,7 @@ pub(crate) async fn handle(
     }
     // Nor does an agent that is renewing: its current certificate authenticates it.
     let renews = |own: &str| role == JoinRole::Agent && join_request.name == own;
-    if authorize::agent_name(user).is_some_and(|own| !renews(own)) {
+    if authorize::agent_name(&info.user).is_some_and(|own| !renews(own)) {
         return Err(StatusError::forbidden_text(
             "an agent may only renew its own certificate; use a join token to request another",
         ));
@@ -67,15 +64,15 @@ pub(crate) async fn handle(
     }
     let response = match role {
         JoinRole::Agent => match token.filter(|token| token.agent.is_some()) {
-            Some(token) => Box::pin(join_provisioned(context, &join_request, token)).await?,
-            None => join_agent(context, &join_request).await?,
+            Some(token) => Box::pin(join_provisioned(&context, &join_request, token)).await?,
+            None => join_agent(&context, &join_request).await?,
         },
         JoinRole::Server => {
             join_tokens::use_once(
-                context,
+                &context.authenticator,
                 token,
                 &join_request.csr,
-                join_server(context, &join_request),
+                join_server(&context, &join_request),
             )
             .await?
         }
@@ -101,7 +98,7 @@ async fn join_provisioned(
             "this token admits only the agent {name:?}; start it with --name {name}"
         )));
     }
-    let agent = join_tokens::group_agent(context, &name).await?;
+    let agent = join_tokens::group_agent(&context.authenticator, &name).await?;
     if agent.is_none_or(|agent| agent.metadata.deletion_timestamp.is_some()) {
         return Err(StatusError::forbidden_text(format!(
             "agent {name:?} is no longer wanted by its group; stop this host"
@@ -109,7 +106,8 @@ async fn join_provisioned(
     }
     let subject = CertSubject::ProvisionedAgent(name);
     let join = issue_to_agent(context, join_request, &subject);
-    let joined = join_tokens::use_once(context, Some(token), &join_request.csr, join).await;
+    let joined =
+        join_tokens::use_once(&context.authenticator, Some(token), &join_request.csr, join).await;
     if joined.as_ref().is_err_and(|error| error.code() == 403) {
         record_duplicate(context, join_request).await;
     }
@@ -141,7 +139,7 @@ async fn join_agent(
     join_request: &JoinRequest,
 ) -> Result<JoinResponse, StatusError> {
     let name = join_request.name.clone();
-    let subject = match join_tokens::group_agent(context, &name).await? {
+    let subject = match join_tokens::group_agent(&context.authenticator, &name).await? {
         Some(_) => CertSubject::ProvisionedAgent(name),
         None => CertSubject::Agent(name),
     };
@@ -217,65 +215,6 @@ async fn claim_name(context: &ApiContext, name: &str, key: Bytes) -> Result<(), 
     }
     const BUSY: &str = "the Agent object of this name keeps changing: try again";
     Err(StatusError::too_many_requests(BUSY))
-}
-
-/// Checks that the certificate's key still owns the agent's name. The key that joined last is the
-/// owner. An agent that has lost its name is rejected even while its certificate is valid. A name
-/// under which no agent has joined is not checked.
-///
-/// # Errors
-/// 401 if another key owns the name.
-pub(crate) async fn check_name(
-    context: &ApiContext,
-    certificate: &CertIdentity,
-) -> Result<(), StatusError> {
-    let Some(name) = authorize::agent_name(&certificate.user) else {
-        return Ok(());
-    };
-    let settled = restored::settle_name(context, name, certificate).await;
-    let store = context.store();
-    if recheck_name(&store.view(), certificate).is_ok() {
-        return Ok(());
-    }
-    settled?;
-    // This replica may lag behind the one where the agent just joined.
-    store.barrier().await?;
-    recheck_name(&store.view(), certificate)
-}
-
-/// Like [`check_name`], but without a read barrier, for an agent that this replica has already
-/// accepted.
-///
-/// # Errors
-/// 401.
-pub(crate) fn recheck_name(
-    view: &StoreView,
-    certificate: &CertIdentity,
-) -> Result<(), StatusError> {
-    let Some(name) = authorize::agent_name(&certificate.user) else {
-        return Ok(());
-    };
-    let noted = view.get(&keys::agent_identity(name));
-    // It would otherwise register again, without the taints of its group.
-    if noted.is_none() && certificate.user.is_in(PROVISIONED_AGENTS) {
-        return Err(StatusError::unauthorized_text(format!(
-            "agent \"{name}\" was removed from its group: stop this host"
-        )));
-    }
-    if noted.is_none_or(|noted| noted.value == certificate.key.as_bytes()) {
-        return Ok(());
-    }
-    Err(StatusError::unauthorized_text(format!(
-        "the name of agent \"{name}\" now belongs to a different key: join under another name, or run \
-         `stoa delete agent {name}` if the other host is gone"
-    )))
-}
-
-pub(crate) fn unchanged_guard(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
-    match present.map(|item| item.mod_revision) {
-        Some(revision) => TxnGuard::Revision { key, revision },
-        None => TxnGuard::Absent(key),
-    }
 }
 
 fn is_active(agent: &KvItem) -> bool {

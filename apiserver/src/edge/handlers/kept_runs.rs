@@ -1,14 +1,12 @@
 //! `POST agents/NAME/keptruns`: tells an agent for which deleted tasks it must keep the logs and files.
 
-use axum::extract::Request;
+use axum::extract::State;
 use axum::response::Response;
 use stoa_manifests::wire::KeptRunsRequest;
 use stoa_objects::status::StatusError;
 use tokio::task::spawn_blocking;
 
-use super::stoa_routes;
-use crate::edge::audit::AuditRecord;
-use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 use crate::edge::transport::response;
 use crate::run_sources;
 
@@ -16,14 +14,13 @@ use crate::run_sources;
 ///
 /// # Errors
 /// 409 if the question is for another cluster, 413 for too many items.
-pub(super) async fn handle(
-    context: &ApiContext,
-    request: Request,
+pub(crate) async fn handle(
+    State(context): ApiState,
+    info: RequestInfo,
+    body: Result<JsonBody<KeptRunsRequest>, StatusError>,
 ) -> Result<Response, StatusError> {
-    if let Some(record) = request.extensions().get::<AuditRecord>() {
-        record.omit_bodies();
-    }
-    let question: KeptRunsRequest = stoa_routes::read_json(context, request).await?;
+    info.omit_audited_bodies();
+    let JsonBody(question) = body?;
     let cluster = context.store().cluster_id().to_string();
     if question.cluster != cluster {
         return Err(StatusError::conflict_text(format!(

@@ -1,7 +1,7 @@
 //! `POST /apis/stoa.dev/v1/manifestreviews`: decodes and checks a file of manifests as `stoa apply`
 //! does, for a client that has no YAML parser. It reads and stores no object.
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use kube::core::TypeMeta;
 use serde_json::{Value, json};
@@ -12,15 +12,15 @@ use stoa_objects::registry::ResourceRegistry;
 use stoa_objects::status::StatusError;
 use stoa_registry::apply_order::{self, ApplyObject, ApplyResource};
 
-use crate::edge::context::ApiContext;
+use crate::edge::extract::ApiState;
 use crate::edge::transport::response;
 
 /// The most documents that get an order. The work can grow with their square, and any user may send
 /// a file.
 const ORDERED_MAX: usize = 5_000;
 
-pub(super) async fn handle(
-    context: &ApiContext,
+pub(crate) async fn handle(
+    State(context): ApiState,
     request: Request,
 ) -> Result<Response, StatusError> {
     if request.uri().query().is_some_and(|query| !query.is_empty()) {

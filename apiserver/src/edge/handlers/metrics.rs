@@ -1,12 +1,10 @@
 //! `/metrics`: metrics of the store, the API, the cluster's agents and tasks, and this process.
 
-mod cluster;
-mod requests;
 mod text_format;
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
+use axum::extract::State;
 use axum::response::Response;
 use http::{HeaderMap, header};
 use prometheus_client::encoding::text;
@@ -19,14 +17,13 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use stoa_client::clock::Validity;
 
-use super::process_stats::{self, ProcessStats};
-use super::resources::header_text;
-use super::server_load;
+use super::{explanations, server_load};
 use crate::edge::context::ApiContext;
-use crate::edge::problem_counts::{self, ProblemCount};
+use crate::edge::extract::ApiState;
+use crate::edge::problem_counts::ProblemCount;
+use crate::edge::process_stats::{self, ProcessStats};
+use crate::edge::transport::negotiate::header_text;
 use crate::edge::transport::response;
-pub(crate) use cluster::ClusterGauges;
-pub(crate) use requests::{RequestLabels, RequestMetrics};
 
 /// Prometheus' first choice. A client that does not request it gets the text format.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -35,23 +32,14 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// renewal replaces the file.
 const CERTIFICATES: [&str; 3] = ["ca", "server", "admin"];
 
-/// The state behind the server's metrics.
-#[derive(Debug, Default)]
-pub(crate) struct ApiMetrics {
-    pub(crate) requests: RequestMetrics,
-    pub(crate) cluster: ClusterGauges,
-    /// The server's data directory.
-    pub(crate) data_dir: PathBuf,
-}
-
 /// `GET /metrics`.
-pub(crate) async fn metrics(context: &Arc<ApiContext>, headers: &HeaderMap) -> Response {
+pub(crate) async fn metrics(State(context): ApiState, headers: HeaderMap) -> Response {
     let counts = &context.metrics;
     counts.cluster.ready().await;
     let mut registry = Registry::default();
-    register_problems(problem_counts::current(context).await, &mut registry);
+    register_problems(explanations::problem_counts(&context).await, &mut registry);
     context.store().register(&mut registry);
-    register(context, &mut registry);
+    register(&context, &mut registry);
     context.snapshots.register(&mut registry);
     counts.requests.register(&mut registry);
     counts.cluster.register(&mut registry);
@@ -60,7 +48,7 @@ pub(crate) async fn metrics(context: &Arc<ApiContext>, headers: &HeaderMap) -> R
     if let Some(process) = process_stats::read() {
         register_process(&process, &mut registry);
     }
-    let accept = header_text(headers, header::ACCEPT).unwrap_or_default();
+    let accept = header_text(&headers, header::ACCEPT).unwrap_or_default();
     let mut shown = String::new();
     match text::encode(&mut shown, &registry) {
         Ok(()) if accept.contains("application/openmetrics-text") => {

@@ -1,5 +1,6 @@
 //! `GET /api/v1/nodes/NAME/proxy/PAGE` serves the kubelet's read-only pages, and nothing else of the agent's API.
 
+use axum::extract::State;
 use axum::response::Response;
 use http::{HeaderMap, Uri, header};
 use serde::Deserialize;
@@ -10,8 +11,7 @@ use stoa_objects::user::RequestAttributes;
 use stoa_objects::{keys, object};
 
 use super::agent_proxy;
-use super::resources::RequestInfo;
-use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 
 #[derive(Deserialize)]
@@ -26,9 +26,8 @@ struct PlacedPodSpecJson {
 }
 
 /// Returns the narrower permission that also allows this request, if it is for a node's Pods.
-pub(super) fn pods_permission(proxy: &RequestAttributes, uri: &Uri) -> Option<RequestAttributes> {
-    let is_proxy = (&*proxy.group, &*proxy.resource, &*proxy.subresource) == ("", "nodes", "proxy");
-    (is_proxy && page_name(uri) == &PODS_PAGE[1..]).then(|| RequestAttributes {
+pub(crate) fn pods_permission(proxy: &RequestAttributes, uri: &Uri) -> Option<RequestAttributes> {
+    (page_name(uri) == &PODS_PAGE[1..]).then(|| RequestAttributes {
         subresource: "pods".to_owned(),
         ..proxy.clone()
     })
@@ -39,16 +38,14 @@ fn page_name(uri: &Uri) -> &str {
     page.unwrap_or_default().trim_end_matches('/')
 }
 
-pub(super) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
-    uri: &Uri,
+pub(crate) async fn handle(
+    State(context): ApiState,
+    info: RequestInfo,
+    uri: Uri,
 ) -> Result<Response, StatusError> {
     let nodes = GroupResource::new("", "nodes");
-    if info.path.namespace.is_some() {
-        return Err(StatusError::no_such_resource());
-    } else if info.verb != "get" {
-        return Err(StatusError::method_not_allowed(&nodes, info.verb));
+    if info.verb != "get" {
+        return Err(info.not_allowed());
     }
     // The name may be followed by the kubelet's port.
     let target = info.path.name.as_deref().unwrap_or_default();
@@ -57,7 +54,7 @@ pub(super) async fn handle(
     let view = context.store().view();
     view.revision_of(&keys::object("", "nodes", None, name))
         .ok_or_else(|| StatusError::not_found(&nodes, name))?;
-    let wanted = page_name(uri);
+    let wanted = page_name(&uri);
     let (page, _) = KUBELET_PAGES
         .into_iter()
         .find(|(page, _)| page[1..] == *wanted)
@@ -73,7 +70,7 @@ pub(super) async fn handle(
             &json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}),
         ));
     }
-    let (head, body) = agent_proxy::call_agent(context, name, (page, &HeaderMap::new()))
+    let (head, body) = agent_proxy::call_agent(&context, name, (page, &HeaderMap::new()))
         .await?
         .into_parts();
     if !head.status.is_success() {
@@ -92,6 +89,6 @@ pub(super) async fn handle(
     Ok(response::bytes(
         200,
         media,
-        agent_proxy::read_response(context, name, body).await?,
+        agent_proxy::read_response(&context, name, body).await?,
     ))
 }

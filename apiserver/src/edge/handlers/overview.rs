@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
-use stoa_manifests::kinds::{GROUP, VERSION};
+use stoa_manifests::kinds::GROUP;
 use stoa_manifests::resources::Resources;
 use stoa_objects::keys;
 use stoa_objects::params::Params;
@@ -21,9 +21,10 @@ use stoa_objects::user::RequestAttributes;
 use stoa_store::StoreView;
 use tokio::task::JoinHandle;
 
-use super::resources::RequestInfo;
+use super::live_response::{self, LiveSource};
 use crate::edge::context::ApiContext;
-use crate::edge::live::{self, IndexCache, KeyFeed, LiveSource, SharedIndex};
+use crate::edge::extract::{ApiState, RequestInfo};
+use crate::edge::live::{IndexCache, KeyFeed, SharedIndex};
 use crate::members::{self, ReplicaLag};
 use crate::object_index::ObjectIndex;
 use crate::overview::Overview;
@@ -35,17 +36,9 @@ use crate::overview::tasks::TaskSums;
 /// How often the replicas are queried. Their state is not in the store, so it cannot be watched.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns true for a request that reads the overview. `stoa_routes.rs` rejects all others.
-pub(super) fn serves(info: &RequestInfo) -> bool {
-    let path = &info.path;
-    (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, "overview")
-        && (&path.namespace, &path.name) == (&None, &None)
-        && matches!(info.verb, "list" | "watch")
-}
-
 /// Responds with the overview, and for a watch with its changes.
-pub(super) async fn handle(
-    context: &Arc<ApiContext>,
+pub(crate) async fn handle(
+    State(context): ApiState,
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
@@ -67,8 +60,8 @@ pub(super) async fn handle(
         }
     }
     let is_watch = info.verb == "watch";
-    let open = || OverviewSource::new(context, namespace.as_deref(), withheld, is_watch);
-    live::respond(context, (info, request), guards, open).await
+    let open = || OverviewSource::new(&context, namespace.as_deref(), withheld, is_watch);
+    live_response::respond(&context, (info, request), guards, open).await
 }
 
 fn parse_namespace(params: &Params) -> Result<Option<String>, StatusError> {
@@ -166,7 +159,10 @@ impl<I: ObjectIndex + Default> WatchedIndex<I> {
         };
         match feed.take() {
             None if !is_due => Ok(None),
-            changed => index.read(context, changed, read).await.map(Some),
+            changed => index
+                .read(&context.engine, &context.live, changed, read)
+                .await
+                .map(Some),
         }
     }
 }

@@ -6,10 +6,9 @@ mod forward;
 mod links;
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
@@ -23,10 +22,10 @@ use stoa_objects::status::{GroupResource, StatusError};
 use stoa_registry::read::ReadRevision;
 
 use super::agent_proxy;
-use super::resources::RequestInfo;
 use crate::ambient;
 use crate::edge::auth::console_sessions;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 use crate::engine::service_backends::{self, PortForwarder, TaskPort};
 use crate::engine::unstored::UnstoredRequest;
@@ -49,8 +48,8 @@ const DROPPED: [HeaderName; 9] = [
 ];
 
 /// Sends the request to the Pod, and streams its response.
-pub(super) async fn handle(
-    context: &Arc<ApiContext>,
+pub(crate) async fn handle(
+    State(context): ApiState,
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
@@ -83,9 +82,9 @@ pub(super) async fn handle(
     });
     Box::pin(admitted).await?;
     let to = if info.path.is_pod() {
-        pod_port(context, &info, name, port).await?
+        pod_port(&context, &info, name, port).await?
     } else {
-        service_port(context, &info, name, port).await?
+        service_port(&context, &info, name, port).await?
     };
     if path.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
         // Relative links in the page would otherwise lead out of the proxy.
@@ -97,7 +96,7 @@ pub(super) async fn handle(
         return Ok(moved);
     }
     let uri = format!("/{}{query}", path.strip_prefix('/').unwrap_or(&path));
-    let sent = Box::pin(send(context, (&to, is_tls), &uri, request));
+    let sent = Box::pin(send(&context, (&to, is_tls), &uri, request));
     let response = tokio::time::timeout(context.limits.request_timeout, sent).await;
     let response = response
         .map_err(|_late| StatusError::timeout(format!("{name:?} did not respond in time")))?;

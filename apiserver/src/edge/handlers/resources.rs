@@ -1,114 +1,62 @@
-//! Resource requests: checks permissions and the verb, then calls the engine, starts a watch, or
-//! passes the request to one of Stoa's own endpoints.
+//! The verbs of every stored kind: checks the verb, then calls the engine or starts a watch.
 
 use std::sync::Arc;
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{HeaderMap, header};
 use stoa_objects::body::RawBody;
 use stoa_objects::managed::field_manager;
-use stoa_objects::params::Params;
 use stoa_objects::registry::{ResourceDescriptor, ResourceOrigin};
-use stoa_objects::selector::field;
-use stoa_objects::status::{GroupResource, StatusError};
-use stoa_objects::user::{RequestAttributes, User};
+use stoa_objects::status::StatusError;
 use stoa_objects::{discovery, keys};
 use stoa_registry::authorize::agent_name;
 
-use super::{
-    agent_images, aggregation, claim_transfer, exec, explanations, node_proxy, overview, reviews,
-    run_history, sandbox_files, scores, stoa_routes, uploads, view, watch,
-};
+use super::{aggregation, reviews, uploads, view, watch};
 use crate::ambient;
 use crate::call::{EngineReply, RequestVerb, ResourceCall};
 use crate::edge::audit::AuditRecord;
-use crate::edge::auth::access_grant::{AccessGrant, Authentication};
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::in_process_client::InProcessRequest;
 use crate::edge::transport::list_response::ListEncoder;
-use crate::edge::transport::negotiate::{self, Representation, ResponseKind};
-use crate::edge::transport::request_info::{self, ResourcePath};
+use crate::edge::transport::negotiate::{self, Representation, ResponseKind, header_text};
 use crate::edge::transport::response::{self, ResponseFormat};
 use crate::edge::transport::websocket;
 use crate::flow_control::{current, flow_name};
 use crate::scope::ReadScope;
 use crate::server_annotations::ServerAnnotations;
 
-/// Handles a resource request.
+/// Handles a request that no route of its own has.
 pub(crate) async fn handle(
-    context: &Arc<ApiContext>,
-    (user, authentication): (Option<User>, Authentication),
-    path: ResourcePath,
+    State(context): ApiState,
+    info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let user = user.ok_or_else(StatusError::unauthorized)?;
-    // The query of a proxied request belongs to the Pod.
-    let query = if path.is_proxy() {
-        None
-    } else {
-        request.uri().query()
-    };
-    let params = Params::parse(query.unwrap_or_default())?;
-    let gr = GroupResource::new(&path.group, &path.resource);
-    let verb = request_info::verb(request.method(), &path, params.watch)
-        .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
-    let verb = exec::required_verb(&path)
-        .or_else(|| agent_images::required_verb(&path, request.headers()))
-        .or_else(|| claim_transfer::direction(&path).map(|_| "create"))
-        .unwrap_or(verb);
-    let mut attributes = attributes(verb, &path, &params);
-    if let Some(record) = request.extensions().get::<AuditRecord>() {
-        record.set_resource(&attributes);
+    if uploads::is_read_by_agent(&info) {
+        return Box::pin(uploads::read_as_agent(&context, &info)).await;
     }
-    substitute_permission(&path, &mut attributes);
-    let authorizer = context.engine.authorizer();
-    let attributes = node_proxy::pods_permission(&attributes, request.uri())
-        .filter(|narrower| authorizer.authorize(&user, narrower).is_ok())
-        .unwrap_or(attributes);
-    authorizer.authorize(&user, &attributes)?;
-    let info = RequestInfo {
-        user,
-        path,
-        params,
-        verb,
-        grant: AccessGrant::new(authentication, attributes),
-    };
-    if uploads::serves(&info) {
-        let _permit = current::acquire_permit().await?;
-        return Box::pin(uploads::handle(context, &info, request)).await;
+    if info.params.flag("view") {
+        if !matches!(info.verb, "list" | "watch") || info.path.name.is_some() {
+            return Err(view::unavailable());
+        }
+        let resource = find_resource(&context, &info)?;
+        return Box::pin(view::handle(&context, info, resource, request)).await;
     }
-    if super::backup_review::serves(&info.path) {
-        let _permit = current::acquire_permit().await?;
-        return Box::pin(super::backup_review::handle(context, &info, request)).await;
-    }
-    if explanations::serves(&info.path) {
-        let uri = request.uri().clone();
-        return Box::pin(explanations::handle(context, info, &uri)).await;
-    }
-    if view::is_requested(&info)? {
-        let resource = find_resource(context, &info)?;
-        return Box::pin(view::handle(context, info, resource, request)).await;
-    }
-    if overview::serves(&info) {
-        return Box::pin(overview::handle(context, info, request)).await;
-    }
-    if stoa_routes::serves(&info.path) {
-        let _permit = current::acquire_permit().await?;
-        return Box::pin(stoa_routes::handle(context, info, request)).await;
-    }
-    let resource = match find_resource(context, &info) {
+
+    let resource = match find_resource(&context, &info) {
         Ok(resource) => without_needless_conversion(resource, &info, &request),
         Err(failure) => {
-            return Box::pin(aggregation::forward_or(context, info, request, failure)).await;
+            return Box::pin(aggregation::forward_or(&context, info, request, failure)).await;
         }
     };
-    if verb == "watch" {
-        return start_watch(context, info, resource, &request);
+    if info.verb == "watch" {
+        return start_watch(&context, info, resource, &request);
     }
+
     let _permit = current::acquire_permit().await?;
     let limit = context.limits.request_timeout;
-    let call = Box::pin(call(context, info, resource, request));
+    let call = Box::pin(call(&context, info, resource, request));
     let late = || StatusError::timeout("the request took too long; its outcome is unknown");
     tokio::time::timeout(limit, call)
         .await
@@ -153,71 +101,6 @@ fn hidden_annotations(
     } else {
         ServerAnnotations::of(resource)
     }
-}
-
-/// Some routes need the permission of another.
-fn substitute_permission(path: &ResourcePath, attributes: &mut RequestAttributes) {
-    // Whoever may get an object may have it explained.
-    if explanations::serves(path) {
-        attributes.subresource.clear();
-    }
-    // Scores predict the refusals of accepts, so the roles of existing schedulers cover them.
-    if scores::serves(path) {
-        attributes.verb = "create".to_owned();
-        attributes.resource = "offers".to_owned();
-        attributes.subresource = "accept".to_owned();
-        attributes.name.clear();
-    }
-    if sandbox_files::page(path).is_some() {
-        (attributes.verb, attributes.subresource) = ("create".to_owned(), "exec".to_owned());
-    }
-    if run_history::part(path) == Some(run_history::RowPart::Archive) {
-        attributes.verb = "create".to_owned();
-        attributes.resource = "tasks".to_owned();
-        attributes.subresource = "exec".to_owned();
-        // The permission for one Task does not cover a history of the same name.
-        attributes.name.clear();
-    }
-    if claim_transfer::direction(path).is_some() {
-        attributes.resource = "pods".to_owned();
-        attributes.subresource = "exec".to_owned();
-        // The permission for one Pod does not cover a claim of the same name.
-        attributes.name.clear();
-    }
-}
-
-/// A parsed and authorized resource request.
-#[derive(Debug)]
-pub(crate) struct RequestInfo {
-    pub(crate) user: User,
-    pub(crate) path: ResourcePath,
-    pub(crate) params: Params,
-    pub(crate) verb: &'static str,
-    /// Used to re-authorize long-running requests.
-    pub(crate) grant: AccessGrant,
-}
-
-fn attributes(verb: &str, path: &ResourcePath, params: &Params) -> RequestAttributes {
-    RequestAttributes {
-        verb: verb.to_owned(),
-        group: path.group.clone(),
-        version: path.version.clone(),
-        resource: path.resource.clone(),
-        subresource: path.subresource.clone().unwrap_or_default(),
-        namespace: path.namespace.clone().unwrap_or_default(),
-        name: name(verb, path, params).unwrap_or_default(),
-        field_selector: params.field_selector.clone(),
-    }
-    .with_own_namespace()
-}
-
-/// Returns the object name for authorization. A list that selects one name counts as a request for
-/// that object.
-fn name(verb: &str, path: &ResourcePath, params: &Params) -> Option<String> {
-    let everywhere = matches!(verb, "list" | "watch" | "deletecollection");
-    let selected = || field::required_name(&params.field_selector);
-    let own = path.name.clone();
-    own.or_else(|| everywhere.then(selected).flatten())
 }
 
 /// Returns the resource if it is served at this path with this verb.
@@ -320,6 +203,7 @@ async fn call(
         mut params,
         verb,
         grant,
+        audit: record,
     } = info;
     let verb = engine_verb(verb)
         .ok_or_else(|| StatusError::method_not_allowed(&resource.group_resource(), verb))?;
@@ -330,9 +214,13 @@ async fn call(
     params.is_kubectl_drain = (request.headers().get("kubectl-command"))
         .is_some_and(|command| command == "kubectl drain");
     let gzip = negotiate::accepts_gzip(header_text(request.headers(), header::ACCEPT_ENCODING));
-    let record = request.extensions().get::<AuditRecord>().cloned();
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = read_body(context, verb, &resource, request).await?;
+    if let Some(record) = &record
+        && !matches!(verb, RequestVerb::Get | RequestVerb::List)
+    {
+        record.set_request_body(&body.bytes);
+    }
     let reader = (verb == RequestVerb::Get).then(|| user.clone());
     let call = ResourceCall {
         verb,
@@ -455,17 +343,9 @@ async fn read_body(
         }
         RequestVerb::Create | RequestVerb::Update => negotiate::body_media(content_type)?,
     };
-    let record = request.extensions().get::<AuditRecord>().cloned();
     let bytes = context
         .body_reader
         .receive(request.into_body(), context.limits.body_bytes)
         .await?;
-    if let Some(record) = record {
-        record.set_request_body(&bytes);
-    }
     Ok(RawBody { bytes, media })
-}
-
-pub(crate) fn header_text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
-    headers.get(name).and_then(|value| value.to_str().ok())
 }

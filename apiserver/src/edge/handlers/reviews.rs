@@ -23,11 +23,11 @@ use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 use stoa_registry::verbs::validation;
 
-use super::resources::{RequestInfo, header_text};
 use crate::call::EngineReply;
 use crate::edge::auth::token_auth;
 use crate::edge::context::ApiContext;
-use crate::edge::transport::negotiate::{self, ResponseKind};
+use crate::edge::extract::RequestInfo;
+use crate::edge::transport::negotiate::{self, ResponseKind, header_text};
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response::{self, ResponseFormat};
 use crate::review;
@@ -81,7 +81,7 @@ const TABLE: [ReviewRoute; 6] = [
     ReviewRoute {
         group: AUTHENTICATION_GROUP,
         ..route("tokenreviews", |review| {
-            token_auth::review(review.context, review.object).boxed()
+            token_auth::review(&review.context.authenticator, review.object).boxed()
         })
     },
 ];

@@ -6,10 +6,8 @@
 
 mod array_archive;
 
-use std::sync::Arc;
-
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::HeaderMap;
@@ -18,7 +16,7 @@ use hyper::body::Incoming;
 use stoa_client::pipe::FRAMED_MEDIA_TYPE;
 use stoa_manifests::kinds::run_history::RunHistory;
 use stoa_manifests::kinds::run_table::RunSource;
-use stoa_manifests::kinds::{GROUP, Task, VERSION};
+use stoa_manifests::kinds::{GROUP, Task};
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::task_subresources::LOG_PARAMETERS;
@@ -27,59 +25,22 @@ use stoa_registry::read::ReadRevision;
 use stoa_store::StoreView;
 use tokio::task::spawn_blocking;
 
-use super::resources::RequestInfo;
 use super::{agent_proxy, exec, sandbox_files, saved_logs};
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::{response, websocket};
 use crate::run_sources::{self, PLURAL};
 
-/// What a request wants of a row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RowPart {
-    Log,
-    /// Files can hold secrets, so this is authorised and admitted as an exec.
-    Archive,
-}
-
-/// Returns the part that the path names, if it is one of these routes.
-pub(super) fn part(path: &ResourcePath) -> Option<RowPart> {
-    let is_history = (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, PLURAL);
-    if !is_history || path.namespace.is_none() {
-        return None;
-    }
-    match path.subresource.as_deref()? {
-        "log" => Some(RowPart::Log),
-        "archive" => Some(RowPart::Archive),
-        _ => None,
-    }
-}
-
-/// Forwards the request to the source's agent and streams its response.
-pub(super) async fn handle(
-    context: &Arc<ApiContext>,
-    part: RowPart,
+/// Streams a row's log from its source's agent.
+pub(crate) async fn row_log(
+    State(context): ApiState,
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    if info.verb != "get" {
-        let resource = GroupResource::new(GROUP, PLURAL);
-        return Err(StatusError::method_not_allowed(&resource, info.verb));
-    }
-    if part == RowPart::Archive && info.params.other("uid").is_none() {
-        return Box::pin(array_archive::handle(context, info)).await;
-    }
     let socket = websocket::upgrade_request(&request)?;
-    let selector = SourceSelector::new(&info.path, &info.params)?;
-    let view = context.engine.view(ReadRevision::Latest).await?;
-    let found = spawn_blocking(move || selector.find(&view)).await;
-    let found = found.map_err(StatusError::internal)??;
-
-    if part == RowPart::Archive {
-        let response = archive(context, info, &found.source).await;
-        return response.map_err(|failure| found.explain(failure));
-    }
-    let response = log(context, info, &found.source).await;
+    let found = find_source(&context, &info).await?;
+    let response = log(&context, info, &found.source).await;
     let response = response.map_err(|failure| found.explain(failure))?;
     Ok(match socket {
         Some(socket) => socket
@@ -87,6 +48,26 @@ pub(super) async fn handle(
             .serve(response, context.limits.header_timeout),
         None => response,
     })
+}
+
+/// Streams the files of a row or of an array. They can hold secrets, so this is admitted as an exec.
+pub(crate) async fn row_archive(
+    State(context): ApiState,
+    info: RequestInfo,
+) -> Result<Response, StatusError> {
+    if info.params.other("uid").is_none() {
+        return Box::pin(array_archive::handle(&context, info)).await;
+    }
+    let found = find_source(&context, &info).await?;
+    let response = archive(&context, info, &found.source).await;
+    response.map_err(|failure| found.explain(failure))
+}
+
+async fn find_source(context: &ApiContext, info: &RequestInfo) -> Result<FoundSource, StatusError> {
+    let selector = SourceSelector::new(&info.path, &info.params)?;
+    let view = context.engine.view(ReadRevision::Latest).await?;
+    let found = spawn_blocking(move || selector.find(&view)).await;
+    found.map_err(StatusError::internal)?
 }
 
 async fn log(

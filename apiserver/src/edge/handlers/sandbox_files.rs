@@ -4,6 +4,7 @@
 //! A sandbox can hold secrets, so these requests are authorised and admitted as an exec.
 
 use axum::body::Body;
+use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, header};
@@ -12,27 +13,20 @@ use serde_json::{Value, json};
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusError};
 
-use super::resources::RequestInfo;
 use super::{agent_proxy, exec};
 use crate::edge::context::ApiContext;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 
 /// The most entries of one directory in a response. A task can create millions.
 const ENTRIES_MAX: usize = 2_000;
 
-/// Returns the endpoint that the path names, if it is one of these.
-pub(super) fn page(path: &ResourcePath) -> Option<&str> {
-    let page = path.task_subresource()?.strip_prefix("files/")?;
-    matches!(page, "browse" | "read" | "download" | "archive").then_some(page)
-}
-
 /// Forwards the request to the task's agent and streams its response.
-pub(super) async fn handle(
-    context: &ApiContext,
+pub(crate) async fn handle(
+    State(context): ApiState,
     info: RequestInfo,
 ) -> Result<Response, StatusError> {
-    let page = page(&info.path).unwrap_or_default();
+    let page = info.subresource().trim_start_matches("files/");
     let resource = GroupResource::new(&info.path.group, &format!("{}/files", info.path.resource));
     if info.verb != "get" {
         return Err(StatusError::method_not_allowed(&resource, info.verb));
@@ -40,19 +34,19 @@ pub(super) async fn handle(
     let name = &info.path.name.clone().unwrap_or_default();
     let file = requested_path(&info.params);
     let query = agent_query(page, &file, &info.params)?;
-    let task = agent_proxy::get_task(context, &info, name).await?;
+    let task = agent_proxy::get_task(&context, &info, name).await?;
     if let Some(executor) = agent_proxy::str_at(&task, "/spec/executor") {
         return Err(StatusError::bad_request(format!(
             "task \"{name}\" runs in a custom executor: its files are in the sandbox of task \"{executor}\""
         )));
     }
     let options = exec_options(page, &file);
-    exec::admit(context, &info, &task, ("exec", options)).await?;
+    exec::admit(&context, &info, &task, ("exec", options)).await?;
     let agent = agent_proxy::task_agent(&task, name)?;
     let run = agent_proxy::run_path(&task, &info.params)?;
     let path = format!("{run}/files/{page}?{query}");
-    let response = agent_proxy::call_agent(context, agent, (&path, &HeaderMap::new())).await?;
-    relay(context, info, name, &file, response).await
+    let response = agent_proxy::call_agent(&context, agent, (&path, &HeaderMap::new())).await?;
+    relay(&context, info, name, &file, response).await
 }
 
 /// Returns the parameter `path`, with the sandbox at `/`.

@@ -1,6 +1,6 @@
 //! `POST agents/NAME/logtails`, and the response to a log request once that agent is gone.
 
-use axum::extract::Request;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
@@ -14,29 +14,27 @@ use stoa_registry::staged_txn::StagedTxn;
 use stoa_registry::task_fields::is_pod_task;
 use stoa_registry::write::WriteContext;
 
-use super::resources::RequestInfo;
-use super::{agent_proxy, stoa_routes};
-use crate::edge::audit::AuditRecord;
+use super::agent_proxy;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 use crate::edge::transport::response;
 use crate::engine::write::WriteRequest;
 use crate::{ambient, log_tails};
 
 /// Stores the tails that an agent sends.
-pub(super) async fn save(
-    context: &ApiContext,
-    agent: &str,
-    request: Request,
+pub(crate) async fn save(
+    State(context): ApiState,
+    Path(agent): Path<String>,
+    info: RequestInfo,
+    body: Result<JsonBody<Vec<LogTail>>, StatusError>,
 ) -> Result<Response, StatusError> {
-    if let Some(record) = request.extensions().get::<AuditRecord>() {
-        record.omit_bodies();
-    }
-    let tails: Vec<LogTail> = stoa_routes::read_json(context, request).await?;
+    info.omit_audited_bodies();
+    let JsonBody(tails) = body?;
     // A lagging follower would miss tasks that exist.
     context.store().barrier().await?;
     let own = WriteRequest::internal(ambient::now(), ambient::seed());
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
-        log_tails::save(staged, agent, &tails).map(|()| Vec::new())
+        log_tails::save(staged, &agent, &tails).map(|()| Vec::new())
     };
     context.engine.write(&own, &plan).await?;
     Ok(response::text(204, ""))

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use axum::extract::State;
 use axum::response::Response;
 use serde::Serialize;
 use stoa_manifests::kinds::API_VERSION;
@@ -17,9 +18,8 @@ use stoa_registry::read::ReadRevision;
 use stoa_store::StoreView;
 use tokio::task::spawn_blocking;
 
-use super::resources::RequestInfo;
 use super::self_service::bound_namespaces;
-use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 use crate::scope::ReadScope;
 
@@ -82,8 +82,8 @@ struct NameSearch {
 }
 
 /// Responds with the matches.
-pub(super) async fn handle(
-    context: &ApiContext,
+pub(crate) async fn handle(
+    State(context): ApiState,
     info: RequestInfo,
 ) -> Result<Response, StatusError> {
     let (namespace, text) = parse(&info.params)?;

@@ -1,7 +1,9 @@
 //! The routes through which every user manages their own access: `consolelinks`, `consolesessions`
 //! and `selfnamespaces`.
 
-use axum::extract::Request;
+use std::sync::Arc;
+
+use axum::extract::{FromRequest, Path, Request, State};
 use axum::response::Response;
 use serde_json::json;
 use stoa_manifests::kinds::{API_VERSION, GROUP};
@@ -14,51 +16,51 @@ use stoa_registry::read::ReadRevision;
 use stoa_store::StoreView;
 
 use super::console::attributes;
-use super::resources::RequestInfo;
 use crate::ambient;
 use crate::authn::revoked;
 use crate::authn::session::{self, ConsoleLink, SessionRecord, SessionStage};
 use crate::edge::auth::console_sessions;
 use crate::edge::context::ApiContext;
-use crate::edge::transport::response;
+use crate::edge::extract::{ApiState, RequestInfo};
+use crate::edge::transport::{request_info, response};
 
-/// Handles a request for one of these resources.
-pub(super) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
-    request: Request,
-) -> Result<Response, StatusError> {
-    let resource = info.path.resource.as_str();
-    let has_query = request.uri().query().is_some_and(|query| !query.is_empty());
-    let body = context
-        .body_reader
-        .read(request.into_body(), 1 << 10)
-        .await?;
-    if has_query || !matches!(body.trim_ascii(), b"" | b"{}") {
-        let text = format!("{resource} take no parameters and no body");
-        return Err(StatusError::bad_request(text));
-    }
-    let name = info.path.name.as_deref();
-    let sub = &info.path.subresource;
-    match (info.verb, resource, name, sub) {
-        ("create", "consolelinks", None, None) => create_link(context, info).await,
-        ("list", "consolesessions", None, None) => list_sessions(context, &info.user).await,
-        ("delete", "consolesessions", Some(name), None) => {
-            delete_session(context, &info.user, name).await
+/// A request without parameters and without a body.
+#[derive(Debug)]
+pub(crate) struct NoArguments;
+
+impl FromRequest<Arc<ApiContext>> for NoArguments {
+    type Rejection = StatusError;
+
+    async fn from_request(
+        request: Request,
+        context: &Arc<ApiContext>,
+    ) -> Result<Self, StatusError> {
+        let (head, body) = request.into_parts();
+        let body = context.body_reader.read(body, 1 << 10).await?;
+        let has_query = head.uri.query().is_some_and(|query| !query.is_empty());
+        if has_query || !matches!(body.trim_ascii(), b"" | b"{}") {
+            let path = request_info::resource_path(head.uri.path()).unwrap_or_default();
+            let text = format!("{} take no parameters and no body", path.resource);
+            return Err(StatusError::bad_request(text));
         }
-        ("list", "selfnamespaces", None, None) => self_namespaces(context, &info.user).await,
-        (verb, ..) => Err(StatusError::method_not_allowed(
-            &GroupResource::new(GROUP, resource),
-            verb,
-        )),
+        Ok(Self)
     }
 }
 
-async fn create_link(context: &ApiContext, info: &RequestInfo) -> Result<Response, StatusError> {
+pub(crate) async fn create_link(
+    State(context): ApiState,
+    info: RequestInfo,
+    _: NoArguments,
+) -> Result<Response, StatusError> {
     let authentication = info.grant.authentication();
     let secret = console_sessions::new_secret();
-    let link =
-        console_sessions::create(context, SessionStage::Link, authentication, &secret).await?;
+    let link = console_sessions::create(
+        &context.authenticator,
+        SessionStage::Link,
+        authentication,
+        &secret,
+    )
+    .await?;
     let link = ConsoleLink {
         code: format!("{}.{secret}", link.name),
         expiration_timestamp: link.expiration_timestamp,
@@ -75,9 +77,13 @@ fn manages_all_sessions(context: &ApiContext, user: &User) -> bool {
     authorizer.allow_reason(user, &revoke).is_some()
 }
 
-async fn list_sessions(context: &ApiContext, user: &User) -> Result<Response, StatusError> {
+pub(crate) async fn list_sessions(
+    State(context): ApiState,
+    RequestInfo { user, .. }: RequestInfo,
+    _: NoArguments,
+) -> Result<Response, StatusError> {
     let view = context.engine.view(ReadRevision::Latest).await?;
-    let prefix = if manages_all_sessions(context, user) {
+    let prefix = if manages_all_sessions(&context, &user) {
         SessionStage::Session.key("")
     } else {
         SessionStage::Session.key(&session::owner_prefix(&user.name))
@@ -90,21 +96,26 @@ async fn list_sessions(context: &ApiContext, user: &User) -> Result<Response, St
     Ok(response::value(200, &list))
 }
 
-async fn delete_session(
-    context: &ApiContext,
-    user: &User,
-    name: &str,
+pub(crate) async fn delete_session(
+    State(context): ApiState,
+    Path(name): Path<String>,
+    RequestInfo { user, .. }: RequestInfo,
+    _: NoArguments,
 ) -> Result<Response, StatusError> {
     let resource = GroupResource::new(GROUP, "consolesessions");
-    let found = console_sessions::find(context.store(), SessionStage::Session, name).await?;
+    let found = console_sessions::find(context.store(), SessionStage::Session, &name).await?;
     found
-        .filter(|found| found.session.owner() == user.name || manages_all_sessions(context, user))
-        .ok_or_else(|| StatusError::not_found(&resource, name))?;
-    console_sessions::remove(context.store(), vec![SessionStage::Session.key(name)]).await?;
-    Ok(response::value(200, &status::deleted(&resource, name, "")))
+        .filter(|found| found.session.owner() == user.name || manages_all_sessions(&context, &user))
+        .ok_or_else(|| StatusError::not_found(&resource, &name))?;
+    console_sessions::remove(context.store(), vec![SessionStage::Session.key(&name)]).await?;
+    Ok(response::value(200, &status::deleted(&resource, &name, "")))
 }
 
-async fn self_namespaces(context: &ApiContext, user: &User) -> Result<Response, StatusError> {
+pub(crate) async fn self_namespaces(
+    State(context): ApiState,
+    RequestInfo { user, .. }: RequestInfo,
+    _: NoArguments,
+) -> Result<Response, StatusError> {
     let view = context.engine.view(ReadRevision::Latest).await?;
     let authorizer = context.engine.authorizer();
     let may_list = |group: &str, resource| {
@@ -112,14 +123,14 @@ async fn self_namespaces(context: &ApiContext, user: &User) -> Result<Response, 
             group: group.to_owned(),
             ..attributes("list", resource, "")
         };
-        authorizer.allow_reason(user, &list).is_some()
+        authorizer.allow_reason(&user, &list).is_some()
     };
     let all_namespaces = may_list(GROUP, "tasks") || may_list("", "pods");
     let sees_every_name = all_namespaces || may_list("", "namespaces");
     let namespaces = if sees_every_name {
         namespace_names(&view)
     } else {
-        bound_namespaces(&authorizer, user, &view)
+        bound_namespaces(&authorizer, &user, &view)
     };
     let found = json!({
         "kind": "SelfNamespaces", "apiVersion": API_VERSION,

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use axum::extract::State;
 use axum::response::Response;
 use futures::future::join_all;
 use stoa_manifests::client_load::{ServerLoad, ServerLoadList};
@@ -12,10 +13,10 @@ use stoa_objects::status::StatusError;
 use stoa_registry::admission::quota::stored_bytes;
 use stoa_store::RaftMember;
 
-use super::process_stats;
-use super::resources::RequestInfo;
+use crate::edge::auth::expiries;
 use crate::edge::context::ApiContext;
-use crate::edge::expiries;
+use crate::edge::extract::{ApiState, RequestInfo};
+use crate::edge::process_stats;
 use crate::edge::transport::response;
 
 /// The users that one server reports. Each agent is a user, so there may be thousands.
@@ -28,19 +29,19 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const LOW_DISK_BYTES: u64 = 2_000_000_000;
 
 /// Returns the load of all servers, or with `local=true` that of this one. It needs no leader.
-pub(super) async fn list(
-    context: &ApiContext,
-    info: &RequestInfo,
+pub(crate) async fn list(
+    State(context): ApiState,
+    info: RequestInfo,
 ) -> Result<Response, StatusError> {
     let mut list = ServerLoadList {
-        items: vec![local(context)],
+        items: vec![local(&context)],
         missing: Vec::new(),
     };
     if !info.params.flag("local") {
         let own_id = context.store().status().id;
         let mut others = context.store().members().await?;
         others.retain(|member| member.id != own_id);
-        let loads = join_all(others.iter().map(|member| of_peer(context, member))).await;
+        let loads = join_all(others.iter().map(|member| of_peer(&context, member))).await;
         for (member, load) in others.into_iter().zip(loads) {
             match load {
                 Some(load) => list.items.push(load),
@@ -60,7 +61,7 @@ pub(super) fn local(context: &ApiContext) -> ServerLoad {
         is_disk_low: !status.has_space
             || disk.is_some_and(|disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.bytes / 10)),
         snapshot_problems: context.snapshots.problems(),
-        warnings: expiries::warnings(context),
+        warnings: expiries::warnings(&context.authenticator),
         ..ServerLoad::default()
     };
     let mut clients = context.flows.load();
@@ -78,7 +79,7 @@ async fn of_peer(context: &ApiContext, member: &RaftMember) -> Option<ServerLoad
 }
 
 /// Returns the size of each namespace on this replica.
-pub(super) async fn list_stored_bytes(context: &ApiContext) -> Result<Response, StatusError> {
+pub(crate) async fn list_stored_bytes(State(context): ApiState) -> Result<Response, StatusError> {
     let view = context.store().view();
     let list = tokio::task::spawn_blocking(move || stored_bytes::list(&view)).await;
     response::object(200, &list.map_err(StatusError::internal)?)

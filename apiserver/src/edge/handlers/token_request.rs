@@ -1,7 +1,7 @@
 //! `POST …/serviceaccounts/NAME/token` issues a service account token. Also serves the OpenID
 //! discovery document and the JWKS, with which others verify such tokens.
 
-use axum::extract::Request;
+use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, header};
@@ -20,36 +20,26 @@ use stoa_registry::plugins::agent::projects_token;
 use stoa_registry::vault::Vault;
 use stoa_store::StoreView;
 
-use super::resources::{RequestInfo, header_text};
 use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::TokenParams;
 use crate::authn::request::{BoundObjectReference, TokenRequestSpec};
 use crate::edge::context::ApiContext;
-use crate::edge::transport::{negotiate, response};
+use crate::edge::extract::{ApiState, RequestInfo};
+use crate::edge::transport::negotiate::{self, header_text};
+use crate::edge::transport::response;
 use crate::engine::unstored::UnstoredRequest;
 
 /// Handles a TokenRequest.
 pub(crate) async fn handle(
-    context: &ApiContext,
+    State(context): ApiState,
+    Path((namespace, name)): Path<(String, String)>,
     info: RequestInfo,
     request: Request,
 ) -> Result<Response, StatusError> {
-    let path = &info.path;
-    let Some(namespace) = path.namespace.as_deref() else {
-        return Err(StatusError::no_such_resource());
-    };
-    let Some(name) = path.name.as_deref() else {
-        return Err(StatusError::no_such_resource());
-    };
-
-    if info.verb != "create" {
-        return Err(StatusError::method_not_allowed(
-            &GroupResource::new("", "serviceaccounts"),
-            info.verb,
-        ));
-    }
-    let mut body = read_body(context, request).await?;
+    let namespace = namespace.as_str();
+    let name = name.as_str();
+    let mut body = read_body(&context, request).await?;
     let (given, _) = TokenRequestSpec::parse(&body, namespace, name)?;
     // Admission sees the default lifetime.
     if body["spec"]["expirationSeconds"].is_null() {
@@ -76,7 +66,7 @@ pub(crate) async fn handle(
     let view = context.store().view();
     check_pod(&view, &info.user, (namespace, name), &spec)?;
     let objects = token_objects((&view, context.engine.vault()), namespace, name, &spec)?;
-    let reply = issue(context, objects, &spec)?;
+    let reply = issue(&context, objects, &spec)?;
     let mut response = response::value(201, &reply);
     response::add_warnings(&mut response, warnings.iter());
     Ok(response)
@@ -261,14 +251,14 @@ fn issue(
 }
 
 /// `/.well-known/openid-configuration`.
-pub(crate) fn discovery(context: &ApiContext) -> Response {
+pub(crate) async fn discovery(State(context): ApiState) -> Response {
     let address = context.client_address();
     let document = context.authenticator.issuer.discovery(&address);
     cacheable(response::value(200, &document))
 }
 
 /// `/openid/v1/jwks`.
-pub(crate) fn key_set(context: &ApiContext) -> Response {
+pub(crate) async fn key_set(State(context): ApiState) -> Response {
     let text = context.authenticator.issuer.key_set().to_string();
     cacheable(response::bytes(200, "application/jwk-set+json", text))
 }

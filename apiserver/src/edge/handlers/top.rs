@@ -1,5 +1,6 @@
 //! `metrics.k8s.io`, which `kubectl top` and the autoscaler read. Agents report their average CPU usage.
 
+use axum::extract::State;
 use axum::response::Response;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -10,36 +11,21 @@ use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::{keys, metadata, object};
 
 use super::exec::usage;
-use super::resources::RequestInfo;
-use crate::edge::context::ApiContext;
-use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 
-/// Returns true for the paths of this API.
-pub(super) fn serves(path: &ResourcePath) -> bool {
-    (&*path.group, &*path.version) == (METRICS_GROUP, METRICS_VERSION)
-}
-
 /// Returns the usage of Nodes or Pods.
-pub(super) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
+pub(crate) async fn handle(
+    State(context): ApiState,
+    info: RequestInfo,
 ) -> Result<Response, StatusError> {
     let path = &info.path;
-    let kind = match (
-        &*path.resource,
-        &path.namespace,
-        &path.name,
-        &path.subresource,
-    ) {
-        ("nodes", None, _, None) => "NodeMetrics",
-        ("pods", Some(_), _, None) | ("pods", None, None, None) => "PodMetrics",
-        _ => return Err(StatusError::no_such_resource()),
+    let kind = if path.resource == "nodes" {
+        "NodeMetrics"
+    } else {
+        "PodMetrics"
     };
     let group_resource = GroupResource::new(METRICS_GROUP, &path.resource);
-    if !matches!(info.verb, "get" | "list") {
-        return Err(StatusError::method_not_allowed(&group_resource, info.verb));
-    }
     let measured = context.engine.registry().by_plural("", &path.resource);
     let measured = measured.ok_or_else(StatusError::no_such_resource)?;
     let selector = Selector::parse(
@@ -47,8 +33,8 @@ pub(super) async fn handle(
         &info.params.field_selector,
         &measured,
     )?;
-    let agents = usage::queried_agents(context, info).await?;
-    let measured_usage = usage::measure(context, agents, path.namespace.as_deref()).await;
+    let agents = usage::queried_agents(&context, &info).await?;
+    let measured_usage = usage::measure(&context, agents, path.namespace.as_deref()).await;
     let view = context.store().view();
     let api_version = format!("{METRICS_GROUP}/{METRICS_VERSION}");
     let items = metrics(&measured_usage, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {

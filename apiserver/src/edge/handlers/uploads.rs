@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use axum::extract::Request;
+use axum::body::Body;
+use axum::extract::{Path, State};
 use axum::response::Response;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -14,7 +15,7 @@ use stoa_manifests::kinds::upload::{
 };
 use stoa_manifests::kinds::{GROUP, Task, VERSION};
 use stoa_objects::selector::Selector;
-use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::status::StatusError;
 use stoa_objects::{keys, object};
 use stoa_registry::authorize::agent_name;
 use stoa_registry::read::ReadRevision;
@@ -26,74 +27,82 @@ use stoa_registry::write::WriteContext;
 use stoa_store::StoreView;
 use tokio::task::spawn_blocking;
 
-use super::resources::RequestInfo;
-use super::{exec, stoa_routes};
+use super::exec;
 use crate::ambient;
 use crate::edge::archive_files::uploads::UploadChunks;
-use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, JsonBody, RequestInfo};
 use crate::edge::transport::response;
 use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
+use crate::flow_control::current;
 use crate::reconcilers::uploads::collect;
 
-/// Returns true for these routes, and for an agent's read of the object, which needs one of its tasks.
-pub(super) fn serves(info: &RequestInfo) -> bool {
-    let path = &info.path;
-    if (&*path.group, &*path.version) != (GROUP, VERSION) || path.namespace.is_none() {
-        return false;
+/// `POST uploadrequests`.
+pub(crate) async fn request(
+    State(context): ApiState,
+    Path(namespace): Path<String>,
+    info: RequestInfo,
+    JsonBody(mut spec): JsonBody<UploadSpec>,
+) -> Result<Response, StatusError> {
+    refuse_dry_run(&info)?;
+    if spec.user.is_empty() {
+        spec.user.clone_from(&info.user.name);
     }
-    match (&*path.resource, path.subresource.as_deref()) {
-        (Upload::REQUESTS_PLURAL, None) | (PLURAL, Some("chunk")) => true,
-        (PLURAL, None) => agent_name(&info.user).is_some(),
-        _ => false,
+    // A restore names the original sender, on whom the Upload's name depends.
+    if spec.user != info.user.name && !exec::acts_for_any_user(&context, &info) {
+        return Err(StatusError::forbidden_text(format!(
+            "only {} and administrators may send an upload of that user",
+            spec.user
+        )));
+    }
+    response::object(200, &request_upload(&context, &namespace, &spec).await?)
+}
+
+/// `GET` and `POST` of `uploads/NAME/chunk`.
+pub(crate) async fn transfer_chunk(
+    State(context): ApiState,
+    Path((namespace, name)): Path<(String, String)>,
+    info: RequestInfo,
+    body: Body,
+) -> Result<Response, StatusError> {
+    refuse_dry_run(&info)?;
+    let upload = find_allowed(&context, &info, &namespace, &name).await?;
+    info.omit_audited_bodies();
+    if info.verb == "create" {
+        receive_chunk(&context, &info, &upload, body).await
+    } else {
+        send_chunk(&context, &info, &upload).await
     }
 }
 
-pub(super) async fn handle(
+/// Returns true for an agent's request for the object itself, which needs one of its tasks.
+pub(super) fn is_read_by_agent(info: &RequestInfo) -> bool {
+    let path = &info.path;
+    (&*path.resource, &*path.group, &*path.version) == (PLURAL, GROUP, VERSION)
+        && path.namespace.is_some()
+        && path.subresource.is_none()
+        && agent_name(&info.user).is_some()
+}
+
+pub(super) async fn read_as_agent(
     context: &ApiContext,
     info: &RequestInfo,
-    request: Request,
 ) -> Result<Response, StatusError> {
+    let _permit = current::acquire_permit().await?;
+    refuse_dry_run(info)?;
+    let ("get", Some(name)) = (info.verb, &info.path.name) else {
+        return Err(info.not_allowed());
+    };
+    let namespace = info.path.namespace.as_deref().unwrap_or_default();
+    response::object(200, &*find_allowed(context, info, namespace, name).await?)
+}
+
+fn refuse_dry_run(info: &RequestInfo) -> Result<(), StatusError> {
     if info.params.dry_run {
         return Err(StatusError::bad_request("uploads do not support dryRun"));
     }
-    let path = &info.path;
-    let namespace = path.namespace.as_deref().unwrap_or_default();
-    match (info.verb, &*path.resource, path.name.as_deref()) {
-        ("create", Upload::REQUESTS_PLURAL, None) => {
-            let mut spec: UploadSpec = stoa_routes::read_json(context, request).await?;
-            if spec.user.is_empty() {
-                spec.user.clone_from(&info.user.name);
-            }
-            // A restore names the original sender, on whom the Upload's name depends.
-            if spec.user != info.user.name && !exec::acts_for_any_user(context, info) {
-                return Err(StatusError::forbidden_text(format!(
-                    "only {} and administrators may send an upload of that user",
-                    spec.user
-                )));
-            }
-            response::object(200, &request_upload(context, namespace, &spec).await?)
-        }
-        ("create" | "get", PLURAL, Some(name)) => {
-            let upload = find_allowed(context, info, namespace, name).await?;
-            if path.subresource.is_none() {
-                return response::object(200, &*upload);
-            }
-            if let Some(record) = request.extensions().get::<AuditRecord>() {
-                record.omit_bodies();
-            }
-            if info.verb == "create" {
-                receive_chunk(context, info, &upload, request).await
-            } else {
-                send_chunk(context, info, &upload).await
-            }
-        }
-        (verb, resource, _) => {
-            let resource = GroupResource::new(GROUP, resource);
-            Err(StatusError::method_not_allowed(&resource, verb))
-        }
-    }
+    Ok(())
 }
 
 /// Creates the Upload if it is new, and completes it if no chunk is missing.
@@ -273,10 +282,9 @@ async fn receive_chunk(
     context: &ApiContext,
     info: &RequestInfo,
     upload: &Upload,
-    request: Request,
+    body: Body,
 ) -> Result<Response, StatusError> {
     let chunk = requested_chunk(info, upload)?;
-    let body = request.into_body();
     let reader = &context.body_reader;
     let bytes = reader.receive(body, Upload::CHUNK_BYTES_MAX).await?;
     let hashed = bytes.clone();

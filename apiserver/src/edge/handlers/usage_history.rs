@@ -1,40 +1,30 @@
 //! `GET /apis/stoa.dev/v1/usage/{tasks|users|agents|pools}`, and `…/namespaces/NS/usage/{tasks|users}`:
 //! this replica's usage history. It needs the permission to get `usage`.
 
+use axum::body::Body;
+use axum::extract::State;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
 use stoa_manifests::duration::parse_time;
-use stoa_manifests::kinds::GROUP;
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_usage_history::{UsageKind, UsageQuery, UsageScope};
 
-use super::resources::RequestInfo;
 use crate::ambient;
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::transport::response;
 use crate::edge::usage_history::namespace_uid;
 
 /// Returns one page of the history.
-pub(super) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
+pub(crate) async fn handle(
+    State(context): ApiState,
+    info: RequestInfo,
 ) -> Result<Response, StatusError> {
-    if info.verb != "get" || info.params.watch {
-        let verb = if info.params.watch {
-            "watch"
-        } else {
-            info.verb
-        };
-        return Err(StatusError::method_not_allowed(
-            &GroupResource::new(GROUP, "usage"),
-            verb,
-        ));
-    }
     let query = query(
-        scope(context, info).await?,
+        scope(&context, &info).await?,
         &info.params,
         ambient::now().as_second(),
     )?;
@@ -51,21 +41,17 @@ pub(super) async fn handle(
         .resume
         .map(|key| URL_SAFE_NO_PAD.encode(format!("{now_s} {key}")));
     let body = serde_json::to_vec(&page).map_err(StatusError::internal)?;
-    Ok(response::bytes(
-        200,
-        response::JSON,
-        axum::body::Body::from(body),
-    ))
+    Ok(response::bytes(200, response::JSON, Body::from(body)))
 }
 
 async fn scope(context: &ApiContext, info: &RequestInfo) -> Result<UsageScope, StatusError> {
     let path = &info.path;
     let name = info.params.other("name").filter(|name| !name.is_empty());
-    let kind = match (path.name.as_deref(), &path.namespace, &path.subresource) {
-        (Some("tasks"), _, None) => UsageKind::Task,
-        (Some("users"), _, None) => UsageKind::User,
-        (Some("agents"), None, None) => UsageKind::Agent,
-        (Some("pools"), None, None) => UsageKind::Pool,
+    let kind = match (path.name.as_deref(), &path.namespace) {
+        (Some("tasks"), _) => UsageKind::Task,
+        (Some("users"), _) => UsageKind::User,
+        (Some("agents"), None) => UsageKind::Agent,
+        (Some("pools"), None) => UsageKind::Pool,
         _ => return Err(StatusError::no_such_resource()),
     };
     let Some(namespace) = &path.namespace else {

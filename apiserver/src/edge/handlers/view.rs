@@ -14,10 +14,11 @@ use stoa_registry::read::{self, ReadRevision};
 use stoa_store::{Revision, StoreView};
 use tokio::time::Instant;
 
-use super::resources::RequestInfo;
+use super::live_response::{self, LiveSource};
 use crate::ambient;
 use crate::edge::context::ApiContext;
-use crate::edge::live::{self, KeyFeed, LiveSource, SharedIndex};
+use crate::edge::extract::RequestInfo;
+use crate::edge::live::{self, KeyFeed, SharedIndex};
 use crate::object_index::ObjectIndex;
 use crate::scope::ReadScope;
 use crate::view::index::ViewIndex;
@@ -26,21 +27,9 @@ use crate::view::{self, ViewPage, ViewRequest};
 /// How often a page is computed without a change, for health and for ages such as `2 (5m ago)`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns true if the request is for a view.
-///
-/// # Errors
-/// 400 if its route has none.
-pub(super) fn is_requested(info: &RequestInfo) -> Result<bool, StatusError> {
-    let is_list = matches!(info.verb, "list" | "watch")
-        && info.path.name.is_none()
-        && !super::stoa_routes::serves(&info.path);
-    let is_requested = info.params.flag("view");
-    if is_requested && !is_list {
-        return Err(StatusError::bad_request(
-            "view: only a list of stored objects has views",
-        ));
-    }
-    Ok(is_requested)
+/// The failure for a route that has no view.
+pub(crate) fn unavailable() -> StatusError {
+    StatusError::bad_request("view: only a list of stored objects has views")
 }
 
 /// Responds with one page, and for a watch with each change of it.
@@ -66,7 +55,7 @@ pub(super) async fn handle(
         sent: None,
         refreshed: Instant::now(),
     };
-    live::respond(context, (info, request), Vec::new(), open).await
+    live_response::respond(context, (info, request), Vec::new(), open).await
 }
 
 struct ViewSource {
@@ -150,7 +139,10 @@ impl LiveSource for ViewSource {
             let is_new = sent.as_deref() != Some(&page);
             Ok::<_, StatusError>((is_new.then(|| page.encode(&resource, wanted.window)), page))
         };
-        let (line, page) = self.index.read(&self.context, changed, encode).await??;
+        let (line, page) = self
+            .index
+            .read(&self.context.engine, &self.context.live, changed, encode)
+            .await??;
         self.sent = Some(Arc::new(page));
         Ok(line)
     }

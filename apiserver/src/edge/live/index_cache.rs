@@ -12,7 +12,7 @@ use stoa_objects::status::StatusError;
 use stoa_store::{KvItem, ReplicatedStore, Revision, StoreView};
 use tokio::runtime::Handle;
 
-use crate::edge::context::ApiContext;
+use super::LiveState;
 use crate::engine::ApiEngine;
 use crate::object_index::{ChangedKeys, ObjectIndex, SyncedIndex};
 
@@ -126,7 +126,8 @@ impl<I: ObjectIndex> SharedIndex<I> {
     /// 429 if the indexes have become too large, 500 if a conversion webhook fails.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
-        context: &ApiContext,
+        engine: &ApiEngine,
+        live: &LiveState,
         mut changed: Option<ChangedKeys>,
         read: impl FnOnce(&I, &StoreView) -> T + Send + 'static,
     ) -> Result<T, StatusError> {
@@ -135,7 +136,7 @@ impl<I: ObjectIndex> SharedIndex<I> {
             if !state.is_current() {
                 self.check_capacity(state.index.keys().len())?;
             }
-            let engine = context.engine.clone();
+            let engine = engine.clone();
             let resource = Arc::clone(&self.resource);
             let changed = changed.take();
             let step = move || {
@@ -154,12 +155,12 @@ impl<I: ObjectIndex> SharedIndex<I> {
                 state.apply(&batch);
                 Ok::<_, StatusError>(state)
             };
-            state = context.live.run(&self.resource, step).await??;
+            state = live.run(&self.resource, step).await??;
             self.entries.store(state.entries(), Ordering::Relaxed);
         }
-        let view = context.store().view();
+        let view = engine.store().view();
         let read = move || read(&state.index, &view);
-        context.live.run(&self.resource, read).await
+        live.run(&self.resource, read).await
     }
 
     /// Evicts unused indexes while the cache is too large. If that is not enough, an index that

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::directory::SnapshotDir;
-use super::status::SnapshotProgress;
 use super::{NICENESS, RETRY_BACKOFF};
 use crate::backup::retention::SnapshotFile;
+use crate::edge::snapshot_status::SnapshotProgress;
 
 /// How much of the end of a failed command's standard error is logged.
 const STDERR_BYTES_MAX: usize = 1024;

@@ -13,11 +13,12 @@ use stoa_store::backup::Backup;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{NICENESS, SnapshotSchedule};
+use super::NICENESS;
 use crate::ambient;
 use crate::backup::SnapshotError;
 use crate::backup::retention::{self, SnapshotFile};
-use crate::edge::handlers::process_stats::disk_space;
+use crate::edge::process_stats::disk_space;
+use crate::edge::snapshot_status::SnapshotSchedule;
 
 /// The log's fdatasync may have to wait for one of the snapshot's, so each of those is small.
 const UNSYNCED_BYTES: usize = 128 << 10;

@@ -11,9 +11,8 @@ use stoa_store::{KvItem, Txn, TxnOp, TxnOutcome};
 
 use crate::backup::SnapshotError;
 use crate::backup::key::{BackupKey, ClusterKeys};
-use crate::edge::auth::cert_rotation::txn;
 use crate::edge::context::ApiContext;
-use crate::edge::handlers::join::unchanged_guard;
+use crate::edge::store_txn::{txn, unchanged_guard};
 
 const STORE_KEY: &[u8] = b"/vault/backup-key";
 

@@ -25,8 +25,10 @@ use tokio_rustls::client::TlsStream;
 use super::tunnels::relay::{HEAD_START, RelayClient};
 use super::tunnels::{AgentTunnels, TunnelLease, TunnelRegistry};
 use super::upgrade::set_keepalive;
-use crate::edge::handlers::join::AGENT_NAME;
 use crate::pki::user_of;
+
+/// The name in every agent's certificate, which servers check when they connect to agents.
+pub(crate) const AGENT_NAME: &str = "stoa-agent";
 
 /// Maximum number of connections tried for one request. The first may be stale tunnels, from an
 /// agent that disappeared without closing them and has reconnected.

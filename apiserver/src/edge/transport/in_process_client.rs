@@ -1,5 +1,5 @@
-//! An in-process Kubernetes client. Its requests go straight to the API handler, without a socket
-//! or TLS.
+//! An in-process Kubernetes client. Its requests go to the same service as those of the network,
+//! without a socket or TLS.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -7,13 +7,16 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::response::Response;
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Request;
 use stoa_objects::user::User;
 use tower::Service;
+use tower::util::BoxCloneSyncService;
 
-use crate::edge::pipeline::{ApiHandler, RequestOrigin};
+use super::request_origin::RequestOrigin;
+
+/// The whole API, with its layers. It is always ready.
+pub(crate) type ApiService = BoxCloneSyncService<Request<Body>, Response, Infallible>;
 
 /// The extension that marks a request of an [`InProcessClient`].
 #[derive(Clone, Copy, Debug)]
@@ -23,10 +26,10 @@ pub(crate) struct InProcessRequest;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RateLimitExemption;
 
-/// A transport that calls the API handler as one user.
+/// A transport that calls the API as one user.
 #[derive(Clone, Debug)]
 pub(crate) struct InProcessClient {
-    api: ApiHandler,
+    api: Arc<ApiService>,
     origin: Arc<RequestOrigin>,
     /// The number of further requests that count towards the user's rate limit.
     limited_requests: u64,
@@ -34,12 +37,16 @@ pub(crate) struct InProcessClient {
 
 impl InProcessClient {
     /// A client that acts as this user.
-    pub(crate) fn client(api: ApiHandler, user: User) -> kube::Client {
+    pub(crate) fn client(api: Arc<ApiService>, user: User) -> kube::Client {
         Self::exempt_after(api, user, u64::MAX)
     }
 
     /// Like [`Self::client`], but only its first requests count towards the user's rate limit.
-    pub(crate) fn exempt_after(api: ApiHandler, user: User, limited_requests: u64) -> kube::Client {
+    pub(crate) fn exempt_after(
+        api: Arc<ApiService>,
+        user: User,
+        limited_requests: u64,
+    ) -> kube::Client {
         let transport = Self {
             api,
             origin: Arc::new(RequestOrigin::Local(user)),
@@ -64,8 +71,7 @@ impl Service<Request<kube::client::Body>> for InProcessClient {
             request.extensions_mut().insert(RateLimitExemption);
         }
         self.limited_requests = self.limited_requests.saturating_sub(1);
-        let api = self.api.clone();
-        let response = api.handle(Arc::clone(&self.origin), request.map(Body::new));
-        Box::pin(response.map(Ok))
+        request.extensions_mut().insert(Arc::clone(&self.origin));
+        ApiService::clone(&self.api).call(request.map(Body::new))
     }
 }

@@ -1,5 +1,6 @@
 //! Content negotiation: `Accept` and `Content-Type`.
 
+use http::{HeaderMap, HeaderName};
 use stoa_objects::body::BodyMediaType;
 use stoa_objects::status::StatusError;
 use stoa_objects::strategic::three_way;
@@ -190,6 +191,11 @@ pub(crate) fn accepts_gzip(accept_encoding: Option<&str>) -> bool {
         named.then(|| !words.any(|word| matches!(word, "q=0" | "q=0.0" | "q=0.00" | "q=0.000")))
     });
     gzip.next().unwrap_or(false)
+}
+
+/// Returns a header's value, if it is ASCII.
+pub(crate) fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name).and_then(|value| value.to_str().ok())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use http_body::Body as _;
 use http_body_util::BodyExt;
 use stoa_objects::status::StatusError;
 
-use crate::edge::context::ApiLimits;
+use crate::edge::options::ApiLimits;
 use crate::flow_control::current;
 
 /// How much of a rejected body is still drained. Many clients read the response only after sending

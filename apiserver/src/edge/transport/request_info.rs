@@ -1,48 +1,23 @@
 //! Parses URLs as `requestinfo.go` of k8s.io/apiserver does.
+//!
+//! A path has many spellings, and the router and the authoriser must read each alike. So both get it
+//! from [`segments`]: the router through [`canonical`], the authoriser through [`resource_path`] or
+//! [`normalize`].
+
+use std::borrow::Cow;
 
 use http::Method;
-use stoa_manifests::kinds::{GROUP, VERSION};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// The target of a path.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PathTarget {
-    /// `/`.
-    Root,
-    /// `/console/PATH`.
-    Console(String),
-    /// `/version`.
-    Version,
-    /// `/healthz`, `/livez`, `/readyz`, with the name of one check.
-    Health(String, Option<String>),
-    /// `/metrics`.
-    Metrics,
-    /// `/metrics/slis`.
-    HealthMetrics,
-    /// `/stoa/v1/snapshot`.
-    Snapshot,
-    /// `/.well-known/openid-configuration`.
-    OpenId,
-    /// `/openid/v1/jwks`.
-    OpenIdKeys,
-    /// `/api`.
-    CoreVersions,
-    /// `/apis`.
-    Groups,
-    /// `/apis/GROUP`.
-    Group(String),
-    /// `/api/v1`, `/apis/GROUP/VERSION`.
-    Resources(String, String),
-    /// `/openapi/v2`.
-    OpenApiV2,
-    /// `/openapi/v3`.
-    OpenApi,
-    /// `/openapi/v3/api/v1`, `/openapi/v3/apis/GROUP/VERSION`.
-    OpenApiDocument(String, String),
-    /// A resource, an object or a subresource.
-    Resource(ResourcePath),
-    /// An unknown path.
-    Unknown,
-}
+/// What the router sees of an invalid path. No route matches it.
+pub(crate) const UNROUTABLE: &str = "/-";
+
+/// All but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// The parsed path of a resource, an object or a subresource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,56 +50,42 @@ impl ResourcePath {
         matches!(names, ("", "v1", "pods" | "services" | "nodes"))
             && self.subresource.as_deref() == Some("proxy")
     }
-
-    /// Returns the subresource of a Task or a Pod. Both are served by the Task's agent.
-    pub(crate) fn task_subresource(&self) -> Option<&str> {
-        let is_task = (&*self.group, &*self.version, &*self.resource) == (GROUP, VERSION, "tasks");
-        if !is_task && !self.is_pod() {
-            return None;
-        }
-        self.subresource.as_deref()
-    }
 }
 
-/// Parses a path. Repeated and trailing slashes are ignored.
-pub(crate) fn target(path: &str) -> PathTarget {
-    let Some(words) = segments(path) else {
-        return PathTarget::Unknown;
-    };
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match words[..] {
-        [] => PathTarget::Root,
-        ["console", ref rest @ ..] => PathTarget::Console(rest.join("/")),
-        ["version"] => PathTarget::Version,
-        ["metrics"] => PathTarget::Metrics,
-        ["metrics", "slis"] => PathTarget::HealthMetrics,
-        ["stoa", "v1", "snapshot"] => PathTarget::Snapshot,
-        [kind @ ("healthz" | "livez" | "readyz")] => PathTarget::Health(kind.to_owned(), None),
-        [kind @ ("healthz" | "livez" | "readyz"), check] => {
-            PathTarget::Health(kind.to_owned(), Some(check.to_owned()))
-        }
-        [".well-known", "openid-configuration"] => PathTarget::OpenId,
-        ["openid", "v1", "jwks"] => PathTarget::OpenIdKeys,
-        ["api"] => PathTarget::CoreVersions,
-        ["apis"] => PathTarget::Groups,
-        ["apis", group] => PathTarget::Group(group.to_owned()),
-        ["api", version] => PathTarget::Resources(String::new(), version.to_owned()),
-        ["apis", group, version] => PathTarget::Resources(group.to_owned(), version.to_owned()),
-        ["openapi", "v2"] => PathTarget::OpenApiV2,
-        ["openapi", "v3"] => PathTarget::OpenApi,
-        ["openapi", "v3", "api", version] => {
-            PathTarget::OpenApiDocument(String::new(), version.to_owned())
-        }
-        ["openapi", "v3", "apis", group, version] => {
-            PathTarget::OpenApiDocument(group.to_owned(), version.to_owned())
-        }
+/// Parses the path of a resource. Repeated and trailing slashes are ignored.
+pub(crate) fn resource_path(path: &str) -> Option<ResourcePath> {
+    let words = segments(path)?;
+    match Vec::from_iter(words.iter().map(|word| &**word))[..] {
         ["api", version, ref rest @ ..] => resource("", version, rest),
         ["apis", group, version, ref rest @ ..] => resource(group, version, rest),
-        _ => PathTarget::Unknown,
+        _ => None,
     }
 }
 
-fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
+/// Returns the spelling that the router matches: without superfluous slashes and escapes, and
+/// without the old prefix `/watch/`, which only sets the verb.
+pub(crate) fn canonical(path: &str) -> Cow<'_, str> {
+    let is_plain = path.is_ascii() && path.starts_with('/') && !path.ends_with('/');
+    if is_plain && !["%", "//", "/watch/"].iter().any(|odd| path.contains(odd)) {
+        return path.into();
+    }
+
+    let Some(mut words) = segments(path) else {
+        return UNROUTABLE.into();
+    };
+    if let Some(ResourcePath {
+        watch: true, group, ..
+    }) = resource_path(path)
+    {
+        words.remove(if group.is_empty() { 2 } else { 3 });
+    }
+    let words = words
+        .iter()
+        .map(|word| utf8_percent_encode(word, ESCAPED).to_string());
+    format!("/{}", Vec::from_iter(words).join("/")).into()
+}
+
+fn resource(group: &str, version: &str, rest: &[&str]) -> Option<ResourcePath> {
     let (watch, rest) = match rest {
         ["watch", rest @ ..] => (true, rest),
         rest => (false, rest),
@@ -136,9 +97,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
         ["namespaces", namespace, rest @ ..] => (Some((*namespace).to_owned()), rest),
         rest => (None, rest),
     };
-    let [resource, rest @ ..] = rest else {
-        return PathTarget::Unknown;
-    };
+    let (resource, rest) = rest.split_first()?;
     let (name, rest) = match rest {
         [] => (None, rest),
         [name, rest @ ..] => (Some((*name).to_owned()), rest),
@@ -150,7 +109,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
         } else {
             rest
         };
-    PathTarget::Resource(ResourcePath {
+    Some(ResourcePath {
         group: group.to_owned(),
         version: version.to_owned(),
         resource: (*resource).to_owned(),
@@ -168,15 +127,15 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
 
 /// Returns the unescaped segments of a path, or `None` if an escape is invalid or encodes a slash
 /// or control character.
-fn segments(path: &str) -> Option<Vec<String>> {
+fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
     path.split('/')
         .filter(|word| !word.is_empty())
         .map(unescape)
         .collect()
 }
 
-fn unescape(word: &str) -> Option<String> {
-    let plain = stoa_objects::params::percent_decode(word)?.into_owned();
+fn unescape(word: &str) -> Option<Cow<'_, str>> {
+    let plain = stoa_objects::params::percent_decode(word)?;
     (!plain.chars().any(|c| c == '/' || c.is_control())).then_some(plain)
 }
 
@@ -202,9 +161,8 @@ mod tests {
     use super::*;
 
     fn text(path: &str) -> String {
-        let target = target(path);
-        let PathTarget::Resource(p) = target else {
-            return format!("{target:?}");
+        let Some(p) = resource_path(path) else {
+            return "Unknown".to_owned();
         };
         let or = |word: &Option<String>| word.clone().unwrap_or_else(|| "-".into());
         let watch = if p.watch { " watch" } else { "" };
@@ -223,24 +181,8 @@ mod tests {
     #[test]
     fn paths() {
         for (path, expected) in [
-            ("/", "Root"),
-            ("//", "Root"),
-            ("/console/a//b.js", "Console(\"a/b.js\")"),
-            ("/version/", "Version"),
-            ("/livez/ping", "Health(\"livez\", Some(\"ping\"))"),
-            ("/api", "CoreVersions"),
-            ("/stoa/v1/snapshot", "Snapshot"),
-            ("/stoa/v1", "Unknown"),
-            ("/api/v1/", "Resources(\"\", \"v1\")"),
-            ("/apis/stoa.dev", "Group(\"stoa.dev\")"),
-            ("/apis/stoa.dev/v1", "Resources(\"stoa.dev\", \"v1\")"),
-            (
-                "/openapi/v3/apis/stoa.dev/v1",
-                "OpenApiDocument(\"stoa.dev\", \"v1\")",
-            ),
-            ("/openapi/v1", "Unknown"),
-            ("/.well-known/openid-configuration", "OpenId"),
-            ("/openid/v1/jwks", "OpenIdKeys"),
+            ("/api/v1/", "Unknown"),
+            ("/apis/stoa.dev/v1", "Unknown"),
             ("/api/v1/namespaces", "/v1 namespaces - - -"),
             ("/api/v1/namespaces/a", "/v1 namespaces - a -"),
             (
@@ -286,6 +228,21 @@ mod tests {
             ("/%c0%ae%c0%ae", None),
         ] {
             assert_eq!(normalize(path).as_deref(), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn canonical_paths() {
+        for (path, expected) in [
+            ("", "/"),
+            ("//console/a//b.js/", "/console/a/b.js"),
+            ("/%61pi/v1/nodes/a%252f%3f", "/api/v1/nodes/a%252f%3F"),
+            ("/api/v1/watch/nodes/watch/why", "/api/v1/nodes/watch/why"),
+            ("/apis/watch/v1/%77atch/things", "/apis/watch/v1/things"),
+            ("/api/v1/watch/", "/api/v1/watch"),
+            ("/console/a%2fb", UNROUTABLE),
+        ] {
+            assert_eq!(canonical(path), expected, "{path}");
         }
     }
 

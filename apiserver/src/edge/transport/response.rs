@@ -79,16 +79,6 @@ pub(crate) fn unknown_path() -> Response {
     text(404, "404 page not found\n")
 }
 
-/// A failure as a Status.
-pub(crate) fn failure(failure: &StatusError) -> Response {
-    let mut response = value(failure.code(), &failure.to_status());
-    if failure.retry_after_seconds() > 0 {
-        let seconds = HeaderValue::from(failure.retry_after_seconds());
-        response.headers_mut().insert(header::RETRY_AFTER, seconds);
-    }
-    response
-}
-
 /// The negotiated format of a response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResponseFormat<'a> {
@@ -172,8 +162,7 @@ pub(super) fn encoded(
         NegotiatedEncoding::Json => (JSON, json),
         NegotiatedEncoding::Yaml => {
             let value: Value = codec::from_slice(&json).map_err(StatusError::internal)?;
-            let text = serde_saphyr::to_string(&value).map_err(StatusError::internal)?;
-            (YAML, text.into())
+            (YAML, stoa_manifests::decode::to_yaml(&value).into())
         }
     };
     Ok(bytes(code, media, current::charge_response(body)))

@@ -9,7 +9,7 @@ use std::future::ready;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -17,9 +17,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, header};
 use stoa_objects::status::StatusError;
 
-use super::http2::ConnectionHandler;
+use super::connection_handler::ConnectionHandler;
 use super::upgrade::header_tokens;
-use super::{response, websocket};
+use super::websocket;
 use crate::edge::auth::console_sessions::KEY_HEADER;
 
 const KEY_PREFIX: &str = "stoa-session-key.";
@@ -55,7 +55,7 @@ pub(crate) fn move_session_key(headers: &mut HeaderMap) {
 /// Completes the handshake, and then handles the request like any other. A browser hides why a
 /// handshake failed, and starts the next one only after this one.
 pub(crate) fn accept(handler: &ConnectionHandler, request: Request) -> Response {
-    try_accept(handler, request).unwrap_or_else(|failure| response::failure(&failure))
+    try_accept(handler, request).unwrap_or_else(IntoResponse::into_response)
 }
 
 fn try_accept(handler: &ConnectionHandler, mut request: Request) -> Result<Response, StatusError> {

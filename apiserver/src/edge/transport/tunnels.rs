@@ -11,22 +11,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::response::Response;
-use http::header;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use stoa_manifests::wire::TUNNEL_PROTOCOL;
-use stoa_objects::status::StatusError;
-use stoa_registry::authorize;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::upgrade::ProtocolUpgrade;
 use crate::edge::auth::reauthorizer::ReauthorizationGuard;
-use crate::edge::context::ApiContext;
-use crate::edge::handlers::resources::RequestInfo;
 
 /// Maximum number of requests that wait for one agent's tunnels. Each takes a few hundred bytes, and
 /// a new tunnel arrives within milliseconds.
@@ -82,7 +73,7 @@ pub(crate) struct TunnelLease(oneshot::Sender<TunnelStream>);
 pub(crate) struct TunnelQueueFull;
 
 /// An open tunnel.
-struct RegisteredTunnel {
+pub(crate) struct RegisteredTunnel {
     agent: Arc<AgentTunnels>,
     /// Whether the agent dialled this server's own address. Through a load balancer, its next
     /// tunnel can arrive at any server.
@@ -164,11 +155,11 @@ impl AgentTunnels {
         handover.or(counts.replacement_due.filter(|due| *due > now))
     }
 
-    fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         lock(&self.counts).open > 0
     }
 
-    fn has_idle(&self) -> bool {
+    pub(crate) fn has_idle(&self) -> bool {
         lock(&self.counts).idle > 0
     }
 
@@ -201,7 +192,7 @@ impl Drop for ClaimedTunnel {
 }
 
 impl RegisteredTunnel {
-    fn new(agent: Arc<AgentTunnels>, is_direct: bool) -> Self {
+    pub(crate) fn new(agent: Arc<AgentTunnels>, is_direct: bool) -> Self {
         lock(&agent.counts).open += 1;
         let mut tunnel = Self {
             agent,
@@ -213,7 +204,7 @@ impl RegisteredTunnel {
     }
 
     /// Offers the tunnel to the waiting requests, until one has used it or it ends.
-    async fn serve(mut self, mut stream: TunnelStream, guard: &ReauthorizationGuard) {
+    pub(crate) async fn serve(mut self, mut stream: TunnelStream, guard: &ReauthorizationGuard) {
         loop {
             let request = tokio::select! {
                 biased;
@@ -257,44 +248,6 @@ impl Drop for RegisteredTunnel {
         counts.open -= 1;
         counts.idle -= usize::from(self.is_idle);
     }
-}
-
-/// Accepts a tunnel from an agent.
-///
-/// # Errors
-/// 403 for anyone but that agent, 400 if the request has no matching `Upgrade` header.
-pub(crate) fn handle(
-    context: &ApiContext,
-    agent: &str,
-    info: RequestInfo,
-    request: &Request,
-) -> Result<Response, StatusError> {
-    // A tunnel receives the requests meant for the agent, so not even administrators may open one.
-    let is_own = info
-        .grant
-        .certificate_user()
-        .and_then(authorize::agent_name)
-        == Some(agent);
-    if !is_own {
-        return Err(StatusError::forbidden_text(
-            "only the agent itself may open its tunnel, using its client certificate",
-        ));
-    }
-    let upgrade = ProtocolUpgrade::from_request(TUNNEL_PROTOCOL, request).ok_or_else(|| {
-        StatusError::bad_request(format!(
-            "a tunnel requires HTTP/1.1 with Upgrade: {TUNNEL_PROTOCOL}"
-        ))
-    })?;
-    upgrade.enable_keepalive().map_err(StatusError::internal)?;
-    let guard = context.reauthorizer.register(info.grant);
-    let dialled = request.headers().get(header::HOST);
-    let is_direct = dialled.is_some_and(|host| *host == context.address);
-    let tunnel = RegisteredTunnel::new(context.agents.tunnels.entry(agent), is_direct);
-    let shutdown = context.shutdown.clone();
-    Ok(upgrade.accept(TUNNEL_PROTOCOL, move |upgraded| async move {
-        let served = tunnel.serve(TokioIo::new(upgraded), &guard);
-        shutdown.run_until_cancelled(served).await;
-    }))
 }
 
 #[cfg(test)]

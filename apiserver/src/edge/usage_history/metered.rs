@@ -62,14 +62,14 @@ impl MeteredStatus {
 
 /// A meter, and the uid of each namespace as of the last change that it has seen.
 #[derive(Debug)]
-pub(super) struct ClusterMeter {
-    pub(super) meter: UsageMeter,
+pub(crate) struct ClusterMeter {
+    pub(crate) meter: UsageMeter,
     namespaces: BTreeMap<String, String>,
 }
 
 impl ClusterMeter {
     /// Starts with all that the view has. Blocks.
-    pub(super) fn new(now_ms: u64, view: &StoreView) -> Self {
+    pub(crate) fn new(now_ms: u64, view: &StoreView) -> Self {
         let mut own = Self {
             meter: UsageMeter::new(now_ms),
             namespaces: BTreeMap::new(),
@@ -83,7 +83,7 @@ impl ClusterMeter {
     }
 
     /// Notes the new value of a key, or its deletion. Loads only the values that are metered.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &mut self,
         at_ms: u64,
         key: &[u8],

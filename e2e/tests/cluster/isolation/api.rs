@@ -7,7 +7,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use stoa_client::transaction::AVOID_SLOW_WEBHOOKS;
 use stoa_harness::{TestResult, connect, error, wait};
-use stoa_objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{A, B, MARKER, MARKER_OF_B, check_no_marker};
@@ -121,7 +120,7 @@ pub(super) async fn requests(
     }
     let paths = connect::get_json(admin, "/").await?;
     all.extend(items(&paths["paths"]).map(|path| IsolationRequest::get(text(path))));
-    all.extend(non_discovery_requests());
+    all.extend(route_requests());
     let mut watches = 0;
     for (n, request) in all.iter_mut().enumerate() {
         let is_watch = request.path.contains("timeoutSeconds");
@@ -289,71 +288,78 @@ fn object_requests(resource: &Resource) -> Vec<IsolationRequest> {
     all
 }
 
-/// The routes that discovery does not list.
-fn non_discovery_requests() -> Vec<IsolationRequest> {
-    let of_tasks = STREAM_SUBRESOURCES
-        .iter()
-        .map(|one| one.name)
-        .chain(SESSION_SUBRESOURCES.iter().copied())
-        .chain(["files/browse", "files/download?path=stdout"]);
-    let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
-    let of_cluster = stoa_apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
-    let of_usage = ["", "/tasks", "/users", "/agents", "/pools"].map(|of| format!("usage{of}"));
-    let routes = of_tasks.chain(of_cluster).chain(of_usage);
-    let routes = routes.chain(
-        [
-            "resourcepools/default/whatif?weight=2",
-            "runhistories/x/log?uid=u",
-            "runhistories/x/archive?uid=u&path=stdout",
-            "runhistories/x/archive?path=stdout",
-            "backupreviews",
-            "uploadrequests",
-            "uploads/x/chunk?sha256=0",
-            "uploads/x/chunk?local=true",
-            "frameworks/x/scores",
-            "frameworks/x/scores?agents=all",
-        ]
-        .map(str::to_owned),
-    );
-    let paths = [
-        "/metrics",
-        "/stoa/v1/snapshot",
-        "/stoa/v1/snapshot?stale=true",
-        "/console/api.js",
-        "/console/oidc",
-    ];
-    let mut paths = Vec::from(paths.map(str::to_owned));
-    for namespace in [B, A, ""] {
-        let path = format!("/apis/stoa.dev/v1/overview?namespace={namespace}");
-        paths.extend([format!("{path}&watch=true&timeoutSeconds=2"), path]);
-        paths.push(format!("/apis/stoa.dev/v1/problems?namespace={namespace}"));
-        paths.push(format!(
-            "/apis/stoa.dev/v1/queue?namespace={namespace}&timeline=true"
-        ));
-    }
-    for place in [
-        format!("/namespaces/{B}"),
-        format!("/namespaces/{A}"),
-        String::new(),
-    ] {
-        paths.extend(
-            ["export", "import"]
-                .map(|sub| format!("/api/v1{place}/persistentvolumeclaims/x/{sub}")),
-        );
-    }
-    for route in routes {
-        let places = [
-            format!("/namespaces/{B}"),
-            format!("/namespaces/{A}"),
-            String::new(),
-        ];
-        paths.extend(places.map(|place| format!("/apis/stoa.dev/v1{place}/{route}")));
+/// Requests for every route of the server's table, in B, in A and in no namespace.
+fn route_requests() -> Vec<IsolationRequest> {
+    let mut paths = BTreeSet::new();
+    for pattern in stoa_apiserver::route_patterns() {
+        for path in places(&pattern).iter().flat_map(|place| instances(place)) {
+            paths.extend(queries(&path).iter().map(|query| format!("{path}?{query}")));
+            paths.insert(path);
+        }
     }
     let methods = |path: String| {
         ["GET", "POST", "DELETE"]
             .map(|method| IsolationRequest::new(method, path.clone(), &Value::Null))
     };
     paths.into_iter().flat_map(methods).collect()
+}
+
+/// Returns a resource's pattern in each namespace and in none, wherever the server has it.
+fn places(pattern: &str) -> Vec<String> {
+    let pattern = pattern.replace("/namespaces/{namespace}", "");
+    let root_segments = match pattern.split('/').nth(1) {
+        Some("api") => 2,
+        Some("apis") => 3,
+        _ => return vec![pattern],
+    };
+    let Some((at, _)) = pattern.match_indices('/').nth(root_segments) else {
+        return vec![pattern];
+    };
+    let (root, rest) = pattern.split_at(at);
+    let namespaced = [B, A].map(|namespace| format!("{root}/namespaces/{namespace}{rest}"));
+    namespaced.into_iter().chain([pattern.clone()]).collect()
+}
+
+/// Fills in a pattern's parameters with objects that exist.
+fn instances(pattern: &str) -> BTreeSet<String> {
+    let values = [
+        ("agents/{name}", "agents/a1"),
+        ("nodes/{name}", "nodes/a1"),
+        ("pods/{name}", "pods/p"),
+        ("resourcepools/{name}", "resourcepools/default"),
+        ("{name}", "x"),
+        ("{group}", "stoa.dev"),
+        ("{version}", "v1"),
+        ("{resource}", "tasks"),
+        ("{check}", "ping"),
+        ("{*file}", "api.js"),
+        ("{*path}", "pods"),
+    ];
+    let fill = |path: String, (parameter, value)| path.replace(parameter, value);
+    let path = values.into_iter().fold(pattern.to_owned(), fill);
+    let paths = ["tasks", "users", "agents", "pools"].map(|kind| path.replace("{kind}", kind));
+    assert!(!paths[0].contains('{'), "{path} needs a value here");
+    paths.into()
+}
+
+/// The queries without which a route would refuse early, or would not show all that it can.
+fn queries(path: &str) -> Vec<String> {
+    let in_each = |rest: &str| [B, A, ""].map(|namespace| format!("namespace={namespace}{rest}"));
+    let fixed: &[&str] = match path.rsplit('/').next().unwrap_or_default() {
+        "overview" => return [in_each(""), in_each("&watch=true&timeoutSeconds=2")].concat(),
+        "problems" => return in_each("").into(),
+        "queue" => return in_each("&timeline=true").into(),
+        "archive" => &["path=stdout", "uid=u&path=stdout"],
+        "chunk" => &["sha256=0", "local=true"],
+        "download" | "read" => &["path=stdout"],
+        "log" => &["uid=u"],
+        "scores" => &["agents=all"],
+        "search" => &["name=x"],
+        "snapshot" => &["stale=true"],
+        "whatif" => &["weight=2"],
+        _ => &[],
+    };
+    fixed.iter().map(|query| (*query).to_owned()).collect()
 }
 
 /// Sends the requests. Those with A in their path must also be rejected, because not every response

@@ -8,7 +8,7 @@ use stoa_store::{ReplicatedStore, TxnError};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::txn;
+use crate::edge::store_txn::txn;
 use crate::load_balancer::{LoadBalancerAddress, LoadBalancerFlag};
 use crate::pki::CredentialFiles;
 

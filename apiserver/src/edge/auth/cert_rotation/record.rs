@@ -11,7 +11,7 @@ use stoa_objects::status::StatusError;
 use stoa_store::{Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use crate::ambient;
-use crate::edge::context::ApiContext;
+use crate::edge::auth::authenticator::Authenticator;
 use crate::pki::{CaRotation, CaRotationProgress};
 
 /// The associated data that binds the ciphertext to its purpose.
@@ -35,12 +35,12 @@ struct EncryptedRotation {
 
 /// Returns the latest CA rotation, if there has been one. A finished rotation is kept for the
 /// cross-signed certificates that link the old CA to the new one.
-pub(crate) fn read_rotation(context: &ApiContext) -> Option<StoredRotation> {
-    let item = context.store().view().get(&keys::ca_rotation())?;
+pub(crate) fn read_rotation(authenticator: &Authenticator) -> Option<StoredRotation> {
+    let item = authenticator.store().view().get(&keys::ca_rotation())?;
     let opened = || {
         let sealed: EncryptedRotation = codec::from_slice(&item.value).ok()?;
         let bytes = STANDARD.decode(&sealed.bytes).ok()?;
-        let roots = context.engine.vault().roots();
+        let roots = authenticator.engine.vault().roots();
         codec::from_slice(&roots.unwrap(&sealed.root, ASSOCIATED_DATA, &bytes)?).ok()
     };
     let missing_key =
@@ -56,12 +56,16 @@ pub(crate) fn read_rotation(context: &ApiContext) -> Option<StoredRotation> {
 /// # Errors
 /// 409 if it is not, 503 without a quorum.
 pub(crate) async fn write_rotation(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     change: &CaRotation,
     present: Option<u64>,
 ) -> Result<(), StatusError> {
     let plain = serde_json::to_vec(change).map_err(StatusError::internal)?;
-    let sealed = context.engine.vault().roots().wrap(ASSOCIATED_DATA, &plain);
+    let sealed = authenticator
+        .engine
+        .vault()
+        .roots()
+        .wrap(ASSOCIATED_DATA, &plain);
     let (root, bytes) = sealed.ok_or_else(|| StatusError::internal("there is no root key"))?;
     let sealed = EncryptedRotation {
         root,
@@ -85,7 +89,7 @@ pub(crate) async fn write_rotation(
             value: value.into(),
         }],
     };
-    match context.store().txn(txn).await? {
+    match authenticator.store().txn(txn).await? {
         TxnOutcome::Applied { .. } => Ok(()),
         TxnOutcome::Refused { .. } => Err(StatusError::conflict_text(
             "the CA rotation has advanced in the meantime; check its status and try again",
@@ -94,8 +98,10 @@ pub(crate) async fn write_rotation(
 }
 
 /// Returns each server's rotation progress, by server name.
-pub(crate) fn server_progress(context: &ApiContext) -> BTreeMap<String, CaRotationProgress> {
-    let view = context.store().view();
+pub(crate) fn server_progress(
+    authenticator: &Authenticator,
+) -> BTreeMap<String, CaRotationProgress> {
+    let view = authenticator.store().view();
     let name = |key: &[u8]| {
         let name = key.strip_prefix(keys::CA_ROTATION_SERVERS)?;
         String::from_utf8(name.to_vec()).ok()

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -14,20 +15,26 @@ use http::HeaderMap;
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use stoa_manifests::codec;
-use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
-use stoa_objects::status::{GroupResource, StatusError};
+use stoa_objects::status::StatusError;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::edge::context::ApiContext;
+use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::handlers::agent_proxy;
-use crate::edge::handlers::resources::RequestInfo;
-use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response;
 
-/// How many agents are queried concurrently.
+/// How many agents are queried concurrently, not counting the slow ones.
 const CONCURRENCY: usize = 256;
+
+/// An agent that has not responded by then gives up its turn. Otherwise each 256 silent agents would add
+/// their timeout to the request.
+const SLOW_AFTER: Duration = Duration::from_millis(100);
+
+/// The limit with the slow agents. Each may hold a socket.
+const OPEN_QUERIES_MAX: usize = 2_048;
 
 /// Timeout per agent. A busy agent measures a thousand tasks in less.
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,26 +42,13 @@ pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of an agent's response, enough for a few thousand tasks.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Returns true for the path of the usage endpoint.
-pub(crate) fn serves(resource_path: &ResourcePath) -> bool {
-    (
-        &*resource_path.group,
-        &*resource_path.version,
-        &*resource_path.resource,
-    ) == (GROUP, VERSION, "usage")
-}
-
 /// Handles a usage request by querying the agents.
 pub(crate) async fn handle(
-    context: &ApiContext,
-    info: &RequestInfo,
+    State(context): ApiState,
+    info: RequestInfo,
 ) -> Result<Response, StatusError> {
-    if info.verb != "list" {
-        let gr = GroupResource::new(GROUP, "usage");
-        return Err(StatusError::method_not_allowed(&gr, info.verb));
-    }
-    let agents = queried_agents(context, info).await?;
-    let agents = measure(context, agents, info.path.namespace.as_deref()).await;
+    let agents = queried_agents(&context, &info).await?;
+    let agents = measure(&context, agents, info.path.namespace.as_deref()).await;
     response::object(200, &UsageList { agents })
 }
 
@@ -81,9 +75,10 @@ pub(crate) async fn measure(
     agents: Vec<Value>,
     namespace: Option<&str>,
 ) -> Vec<AgentUsage> {
-    let queries = agents.into_iter().map(|agent| agent_usage(context, agent));
-    let all: Vec<AgentUsage> = stream::iter(queries)
-        .buffer_unordered(CONCURRENCY)
+    let turns = Semaphore::new(CONCURRENCY);
+    let query = |agent| query_in_turn(&turns, agent_usage(context, agent));
+    let all: Vec<AgentUsage> = stream::iter(agents.into_iter().map(query))
+        .buffer_unordered(OPEN_QUERIES_MAX)
         .collect()
         .await;
     let mut agents: Vec<AgentUsage> = match namespace {
@@ -95,6 +90,16 @@ pub(crate) async fn measure(
     };
     agents.sort_by(|one, other| one.agent.cmp(&other.agent));
     agents
+}
+
+async fn query_in_turn<F: Future>(turns: &Semaphore, query: F) -> F::Output {
+    let turn = turns.acquire().await;
+    let mut query = Box::pin(query);
+    if let Ok(usage) = timeout(SLOW_AFTER, &mut query).await {
+        return usage;
+    }
+    drop(turn);
+    query.await
 }
 
 /// The agent on which a task runs, if it does.
@@ -190,6 +195,17 @@ mod tests {
             ..AgentUsage::default()
         };
         assert_eq!(restrict_to_namespace(silent.clone(), "a"), Some(silent));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_agents_do_not_hold_up_the_others() {
+        let turns = Semaphore::new(1);
+        let silent = query_in_turn(&turns, std::future::pending());
+        let answer = query_in_turn(&turns, std::future::ready(7));
+        let first = timeout(AGENT_TIMEOUT, async {
+            tokio::select! { biased; usage = silent => usage, usage = answer => usage }
+        });
+        assert_eq!(first.await, Ok(7));
     }
 
     #[test]

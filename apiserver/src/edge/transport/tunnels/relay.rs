@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -26,18 +25,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ClientConfig;
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_manifests::wire::TUNNEL_PROTOCOL;
-use stoa_objects::status::{GroupResource, StatusError};
-use stoa_objects::user::SERVERS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tower::BoxError;
 
 use super::{AgentTunnels, ClaimedTunnel, REPLACEMENT_TIMEOUT};
-use crate::edge::context::ApiContext;
-use crate::edge::handlers::resources::RequestInfo;
-use crate::edge::transport::response;
-use crate::edge::transport::upgrade::{KEEPALIVE_INTERVAL, KEEPALIVE_PROBES, ProtocolUpgrade};
+use crate::edge::transport::upgrade::{KEEPALIVE_INTERVAL, KEEPALIVE_PROBES};
 
 /// How long to wait for an agent that is connected to no server. It needs that long to replace a
 /// tunnel that a load balancer has closed, on a slow link.
@@ -288,50 +282,15 @@ async fn read_response(
     }
 }
 
-/// Connects another server to the agent's next tunnel, if it arrives within `timeoutSeconds`.
-/// Otherwise, or without an `Upgrade` header, returns 204 if the agent is connected to this server.
-///
-/// # Errors
-/// 403 for anyone but a server, 404 if the agent is not connected.
-pub(crate) async fn handle(
-    context: &ApiContext,
-    agent: &str,
-    info: &RequestInfo,
-    request: Request,
-) -> Result<Response, StatusError> {
-    // An agent trusts whatever arrives on a tunnel, past all admission and auditing.
-    let user = info.grant.certificate_user();
-    if !user.is_some_and(|user| user.is_in(SERVERS)) {
-        return Err(StatusError::forbidden_text(
-            "only a server may use an agent's tunnel, using its client certificate",
-        ));
-    }
-    let tunnels = context.agents.tunnels.entry(agent);
-    let wait = Duration::from_secs(info.params.timeout_seconds.unwrap_or_default());
-    let upgrade = ProtocolUpgrade::from_request(TUNNEL_PROTOCOL, &request);
-    if let Some(upgrade) = upgrade
-        && (!wait.is_zero() || tunnels.has_idle())
-    {
-        let wait = wait.clamp(REPLACEMENT_TIMEOUT, SEARCH_TIMEOUT);
-        let claim = timeout(wait, tunnels.claim());
-        if let Some(Ok(Ok(tunnel))) = context.shutdown.run_until_cancelled(claim).await {
-            upgrade.enable_keepalive().map_err(StatusError::internal)?;
-            let shutdown = context.shutdown.clone();
-            return Ok(upgrade.accept(TUNNEL_PROTOCOL, move |peer| async move {
-                shutdown.run_until_cancelled(splice(peer, tunnel)).await;
-            }));
-        }
-    }
-    if tunnels.is_connected() {
-        return Ok(response::text(204, ""));
-    }
-    let resource = GroupResource::new(GROUP, "agents/relay");
-    Err(StatusError::not_found(&resource, agent))
+/// Waits for a tunnel to lend to another server.
+pub(crate) async fn claim(tunnels: &AgentTunnels, wait: Duration) -> Option<ClaimedTunnel> {
+    let wait = wait.clamp(REPLACEMENT_TIMEOUT, SEARCH_TIMEOUT);
+    timeout(wait, tunnels.claim()).await.ok()?.ok()
 }
 
 /// Copies bytes in both directions. The other server may have got a tunnel elsewhere, and then closes
 /// the connection without sending any. That leaves the tunnel idle.
-async fn splice(peer: Upgraded, tunnel: ClaimedTunnel) -> Option<()> {
+pub(crate) async fn splice(peer: Upgraded, tunnel: ClaimedTunnel) -> Option<()> {
     let mut peer = TokioIo::new(peer);
     let first = timeout(RECONNECT_TIMEOUT, peer.read_u8())
         .await

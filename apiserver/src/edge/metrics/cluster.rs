@@ -53,7 +53,7 @@ impl Default for ClusterGauges {
 
 impl ClusterGauges {
     /// Waits, with a timeout, until the counts are available.
-    pub(super) async fn ready(&self) {
+    pub(crate) async fn ready(&self) {
         let mut counts = self.counts.subscribe();
         self.scraped.send_replace(true);
         let counted = counts.wait_for(Option::is_some);
@@ -62,7 +62,7 @@ impl ClusterGauges {
     }
 
     /// Registers the metrics if the counts are available.
-    pub(super) fn register(&self, to: &mut Registry) {
+    pub(crate) fn register(&self, to: &mut Registry) {
         if let Some(counts) = &*self.counts.borrow() {
             register(counts, ambient::now().as_second(), to);
         }

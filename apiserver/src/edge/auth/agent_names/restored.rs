@@ -13,27 +13,26 @@ use stoa_registry::write::WriteContext;
 use stoa_store::backup::LostPeriod;
 use stoa_store::{StoreView, Txn, TxnOp};
 
-use super::unchanged_guard;
 use crate::ambient;
-use crate::edge::auth::cert_rotation::txn;
-use crate::edge::context::ApiContext;
+use crate::edge::auth::authenticator::Authenticator;
+use crate::edge::store_txn::{txn, unchanged_guard};
 use crate::engine::write::WriteRequest;
 use crate::pki::CertIdentity;
 
 /// Records that this certificate's key owns the name, if a restore has left that open.
 pub(super) async fn settle_name(
-    context: &ApiContext,
+    authenticator: &Authenticator,
     name: &str,
     certificate: &CertIdentity,
 ) -> Result<(), StatusError> {
-    let store = context.store();
+    let store = authenticator.store();
     if plan(&store.view(), name, certificate).is_none() {
         return Ok(());
     }
     store.barrier().await?;
     if let Some(claim) = plan(&store.view(), name, certificate) {
         if certificate.user.is_in(PROVISIONED_AGENTS) {
-            Box::pin(ensure_agent(context, name)).await?;
+            Box::pin(ensure_agent(authenticator, name)).await?;
         }
         // A refusal means that a concurrent request has settled the name.
         store.txn(claim).await?;
@@ -73,11 +72,11 @@ fn plan(view: &StoreView, name: &str, certificate: &CertIdentity) -> Option<Txn>
 }
 
 /// Creates the Agent of a group's host if the snapshot lacks it.
-async fn ensure_agent(context: &ApiContext, name: &str) -> Result<(), StatusError> {
+async fn ensure_agent(authenticator: &Authenticator, name: &str) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, write: &mut WriteContext<'_>| {
         readmit_host(staged, write, name);
         Ok(Vec::new())
     };
     let request = WriteRequest::internal(ambient::now(), ambient::seed());
-    context.engine.write(&request, &plan).await.map(drop)
+    authenticator.engine.write(&request, &plan).await.map(drop)
 }

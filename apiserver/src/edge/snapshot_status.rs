@@ -1,6 +1,7 @@
 //! A server's snapshot settings, and the metrics and problems of its scheduled snapshots.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,10 +9,26 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use super::SnapshotSchedule;
 use crate::ambient;
 use crate::backup::KeyDirs;
 use crate::backup::retention::SnapshotFile;
+
+/// The configuration of scheduled snapshots.
+#[derive(Clone, Debug)]
+pub struct SnapshotSchedule {
+    /// The time between two snapshots; at least a second.
+    pub interval: Duration,
+    /// Their directory.
+    pub dir: PathBuf,
+    /// How many to keep.
+    pub retain: usize,
+    /// The limit on their total size, including the one that is being written.
+    pub bytes_max: u64,
+    /// A shell command that copies the file `$1` off the host.
+    pub copy_command: Option<String>,
+    /// The command is killed after this time.
+    pub copy_timeout: Duration,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotState {

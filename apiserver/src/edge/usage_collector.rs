@@ -14,11 +14,10 @@ use stoa_store::HistoryRecord;
 use stoa_usage_history::{INTERVAL_S, UsageInterval, UsageReading};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
 
-use super::UsageHistoryHandle;
-use super::metered::ClusterMeter;
+use super::context::ApiContext;
+use super::handlers::exec::usage;
+use super::usage_history::{ClusterMeter, UsageHistoryHandle};
 use crate::ambient;
-use crate::edge::context::ApiContext;
-use crate::edge::handlers::exec::usage;
 
 const INTERVAL_MS: u64 = INTERVAL_S.unsigned_abs() * 1_000;
 

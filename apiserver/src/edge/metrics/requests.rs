@@ -13,7 +13,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use stoa_objects::registry::ResourceRegistry as Resources;
 
-use crate::edge::transport::request_info::{self, PathTarget};
+use crate::edge::transport::request_info::{self, ResourcePath};
 
 /// Maximum number of label sets. Users can define any number of resources; those beyond the limit
 /// count as `other`.
@@ -56,20 +56,10 @@ pub(crate) struct RequestLabels {
     resource: Cow<'static, str>,
 }
 
-impl Default for RequestLabels {
-    /// The labels of a request whose path has not been parsed yet.
-    fn default() -> Self {
-        Self {
-            verb: "unknown",
-            resource: Cow::Borrowed(""),
-        }
-    }
-}
-
 impl RequestLabels {
     /// Derives the labels from a request.
-    pub(crate) fn from_request(method: &Method, target: &PathTarget, query: &str) -> Self {
-        let PathTarget::Resource(path) = target else {
+    pub(crate) fn from_request(method: &Method, path: Option<&ResourcePath>, query: &str) -> Self {
+        let Some(path) = path else {
             let is_read = matches!(*method, Method::GET | Method::HEAD);
             return Self {
                 verb: if is_read { "get" } else { "other" },
@@ -157,7 +147,7 @@ impl RequestMetrics {
         self.total.get_or_create(&admitted).inc();
     }
 
-    pub(super) fn register(&self, to: &mut Registry) {
+    pub(crate) fn register(&self, to: &mut Registry) {
         let help = "Requests handled, by verb, resource and status code";
         to.register("stoa_requests", help, self.total.clone());
         let help = "Time from the arrival of a request to the start of its response";
@@ -194,8 +184,11 @@ mod tests {
                 "agents/heartbeat",
             ),
         ] {
-            let request_labels =
-                RequestLabels::from_request(&method, &request_info::target(path), query);
+            let request_labels = RequestLabels::from_request(
+                &method,
+                request_info::resource_path(path).as_ref(),
+                query,
+            );
             assert_eq!(
                 (request_labels.verb, &*request_labels.resource),
                 (verb, resource),
@@ -214,8 +207,11 @@ mod tests {
             ("/api/v1/garbage-1", StatusCode::NOT_FOUND),
             ("/api/v1/garbage-2", StatusCode::NOT_FOUND),
         ] {
-            let request_labels =
-                RequestLabels::from_request(&Method::GET, &request_info::target(path), "");
+            let request_labels = RequestLabels::from_request(
+                &Method::GET,
+                request_info::resource_path(path).as_ref(),
+                "",
+            );
             requests.observe(&request_labels, code, Duration::from_micros(300), none);
         }
         let mut registry = Registry::default();

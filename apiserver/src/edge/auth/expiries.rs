@@ -6,7 +6,7 @@ use stoa_client::clock::Validity;
 use stoa_manifests::client_load::ServerWarning;
 use tokio::time::Instant;
 
-use super::context::ApiContext;
+use super::authenticator::Authenticator;
 use crate::ambient;
 use crate::authn::VerifiedToken;
 use crate::clock_record::ClockBehind;
@@ -49,16 +49,16 @@ impl CredentialExpiries {
 }
 
 /// Returns the credentials that end soon, or have ended and are still tried.
-pub(crate) fn ending(context: &ApiContext, now_s: u64) -> Vec<EndingCredential> {
+pub(crate) fn ending(authenticator: &Authenticator, now_s: u64) -> Vec<EndingCredential> {
     // By a clock that is far ahead, everything has ended. `member list` shows that clock.
-    if !context.is_clock_trusted() {
+    if !authenticator.is_clock_trusted() {
         return Vec::new();
     }
-    let mut ending = EndingCredential::of_cas(&context.cas.current(), now_s);
-    let expiries = &context.expiries;
+    let mut ending = EndingCredential::of_cas(&authenticator.cas.current(), now_s);
+    let expiries = &authenticator.expiries;
     let own = *expiries.own.lock().unwrap_or_else(PoisonError::into_inner);
     let of_files = expiries.files.get().and_then(|files| files.validity());
-    let name = context.store().status().name;
+    let name = authenticator.store().status().name;
     for (validity, owner) in [
         (own, CredentialOwner::Server(name.clone())),
         (of_files, CredentialOwner::ServerFiles(name)),
@@ -71,7 +71,7 @@ pub(crate) fn ending(context: &ApiContext, now_s: u64) -> Vec<EndingCredential> 
             });
         }
     }
-    let revoked = context.engine.revoked();
+    let revoked = authenticator.engine.revoked();
     let mut clients = expiries
         .clients
         .lock()
@@ -81,22 +81,22 @@ pub(crate) fn ending(context: &ApiContext, now_s: u64) -> Vec<EndingCredential> 
 }
 
 /// Returns this server's part of the list of problems.
-pub(crate) fn warnings(context: &ApiContext) -> Vec<ServerWarning> {
+pub(crate) fn warnings(authenticator: &Authenticator) -> Vec<ServerWarning> {
     let now_s = ambient::now_s();
-    let ending = ending(context, now_s);
+    let ending = ending(authenticator, now_s);
     let mut warnings = Vec::from_iter(ending.iter().map(|credential| credential.warning(now_s)));
-    if let Err(behind) = context.cas.clock.issue_time(now_s) {
+    if let Err(behind) = authenticator.cas.clock.issue_time(now_s) {
         warnings.push(ServerWarning {
             reason: "ClockBehind".to_owned(),
             kind: "server".to_owned(),
-            name: context.store().status().name,
+            name: authenticator.store().status().name,
             message: behind.to_string(),
             advice: ClockBehind::ADVICE.to_owned(),
         });
     }
 
-    let tokens = context.authenticator.file.as_ref();
-    let certificate = context.expiries.files.get();
+    let tokens = authenticator.file.as_ref();
+    let certificate = authenticator.expiries.files.get();
     let problems = [
         tokens.and_then(|file| file.problem(Instant::now())),
         certificate.and_then(|files| files.problem()),
@@ -105,7 +105,7 @@ pub(crate) fn warnings(context: &ApiContext) -> Vec<ServerWarning> {
         warnings.push(ServerWarning {
             reason: "InvalidCredentialFile".to_owned(),
             kind: "server".to_owned(),
-            name: context.store().status().name,
+            name: authenticator.store().status().name,
             message,
             advice: "correct the file; the server then reads it within a second".to_owned(),
         });

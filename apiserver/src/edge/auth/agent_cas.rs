@@ -7,8 +7,8 @@ use stoa_objects::keys;
 use stoa_registry::authorize;
 use stoa_store::{StoreView, TxnOp};
 
-use crate::edge::auth::cert_rotation::txn;
-use crate::edge::context::ApiContext;
+use super::authenticator::Authenticator;
+use crate::edge::store_txn::txn;
 use crate::pki::CertIdentity;
 
 /// The prefix of an agent's user name.
@@ -16,17 +16,17 @@ const USER_PREFIX: &str = "stoa:agent:";
 
 /// Updates an agent's record from the verified certificate of a request. Issuing a certificate proves too
 /// little: the response may get lost, or the agent's disk may be full.
-pub(crate) async fn record(context: &ApiContext, certificate: &CertIdentity) {
+pub(crate) async fn record(authenticator: &Authenticator, certificate: &CertIdentity) {
     let Some(name) = authorize::agent_name(&certificate.user) else {
         return;
     };
-    let trust = context.cas.current();
+    let trust = authenticator.cas.current();
     if !trust.is_rotated() {
         return;
     }
     let key = keys::agent_ca(name);
     let ca = trust.issuing.hash();
-    let recorded = context.store().view().get(&key);
+    let recorded = authenticator.store().view().get(&key);
     let is_recorded = recorded.is_some_and(|item| item.value == ca.as_bytes());
     let op = match (certificate.ca_hash == ca, is_recorded) {
         (true, false) => TxnOp::Put {
@@ -37,13 +37,13 @@ pub(crate) async fn record(context: &ApiContext, certificate: &CertIdentity) {
         (false, true) => TxnOp::Delete { key },
         (true, true) | (false, false) => return,
     };
-    if let Err(error) = Box::pin(context.store().txn(txn(vec![op]))).await {
+    if let Err(error) = Box::pin(authenticator.store().txn(txn(vec![op]))).await {
         tracing::debug!(agent = name, %error, "cannot record the agent's CA; will retry on the agent's next request");
     }
 }
 
 /// The user names of all registered agents that have not presented a certificate of the CA with this hash.
-pub(super) fn without_ca(view: &StoreView, ca: &str) -> Vec<String> {
+pub(crate) fn without_ca(view: &StoreView, ca: &str) -> Vec<String> {
     let prefix = keys::object(GROUP, "agents", None, "");
     let late = view.keys(&prefix).filter_map(|(key, _revision)| {
         let name = keys::parse(&key)?.name;

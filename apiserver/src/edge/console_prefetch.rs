@@ -9,9 +9,9 @@ use stoa_manifests::kinds::GROUP;
 use stoa_objects::params::Params;
 use stoa_objects::status::StatusError;
 
-use super::SharedIndex;
+use super::context::ApiContext;
+use super::live::SharedIndex;
 use crate::authn::session::SessionStage;
-use crate::edge::context::ApiContext;
 use crate::object_index::{ChangedKeys, ObjectIndex};
 use crate::view::ViewRequest;
 
@@ -24,7 +24,7 @@ pub(crate) async fn run(context: Arc<ApiContext>) {
         view.keys(stage.prefix().as_bytes()).next().is_some()
     };
     loop {
-        context.live.console_used.notified().await;
+        context.authenticator.console_used.notified().await;
         while exists(SessionStage::Session) || exists(SessionStage::Link) {
             if let Err(failure) = update_indexes(&context).await {
                 tracing::debug!(%failure, "cannot update the console's indexes; will retry");
@@ -53,5 +53,7 @@ async fn update<I: ObjectIndex>(
     index: Arc<SharedIndex<I>>,
 ) -> Result<(), StatusError> {
     let changed = Some(ChangedKeys::Unknown);
-    index.read(context, changed, |_, _| ()).await
+    index
+        .read(&context.engine, &context.live, changed, |_, _| ())
+        .await
 }
