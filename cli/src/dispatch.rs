@@ -99,7 +99,7 @@ fn match_words(command: &mut Command, words: &mut [OsString]) -> CliResult<ArgMa
 }
 
 fn run(cli: Cli) -> CliResult {
-    // Use ring as the only rustls provider, whatever else is linked.
+    // Use aws-lc-rs as the only rustls provider, whatever else is linked.
     if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .is_err()
@@ -133,7 +133,9 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
     };
     Builder::new_multi_thread()
         .worker_threads(threads.max(2))
+        .thread_stack_size(stoa_manifests::decode::STACK_BYTES_MIN)
         .on_thread_park(crate::heap::release_if_due)
+        .thread_keep_alive(crate::heap::BLOCKING_THREAD_KEEP_ALIVE)
         .enable_all()
         .build()
 }

@@ -13,6 +13,10 @@ const FIRST_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A blocking thread releases its free pages only by ending. With tokio's default of 10 s, periodic
+/// work would keep several alive for ever.
+pub(crate) const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
+
 /// The number of releases so far.
 static RELEASES: AtomicU64 = AtomicU64::new(0);
 

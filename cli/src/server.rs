@@ -142,6 +142,7 @@ fn options(args: &Args) -> CliResult<stoa_apiserver::Options> {
     limits.history_age_ms = args.history_age.map_or(limits.history_age_ms, Span::ms);
     limits.history_bytes = args.history_bytes.unwrap_or(limits.history_bytes);
     limits.resident_bytes = args.resident_bytes.unwrap_or(limits.resident_bytes);
+    limits.release_memory = heap::release_if_due;
     limits.idle_poll = args.idle_poll && !args.no_idle_poll;
     if let Some(shortest) = args.election.map(Span::ms) {
         // Randomize the timeout, so that two candidates do not request votes at the same time.

@@ -6,12 +6,17 @@ and rates in the last period must be within 10 % of those in the third. With --o
 two hours together, and memory in the last must be within 2 % of that in the ninth, half an hour earlier. The exit code
 is 3 if a result is not, and 1 if a workload has failed.
 
+The workloads saturate the host, so their rates follow its speed. A control runs beside them: fixed work that does not
+involve Stoa, whose CPU time shows that speed. Rates are judged relative to it. CPU time for each operation, which is
+only reported, shows whether the servers or the agents became slower.
+
 Memory grows at least until these are full. A server keeps 20,000 Events, 48 MiB of history for watches, about 5 MB of
 the usage history's cached pages, and 1,000 completed tasks of a Mesos framework. The leader keeps up to 256 more
 placement rules than are in use, and 1,024 topology counts of earlier rollouts. An agent keeps 1,000 runs whose Task is
 gone, and 8,192 recent Events to merge repeated ones.
 """
 import argparse
+import contextlib
 import itertools
 import math
 import os
@@ -24,6 +29,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass
+from pathlib import Path
 
 from local_cluster import Cluster, anonymous_kb, container, job, local_cluster
 from mesos_client import MesosClient, scalars
@@ -33,6 +39,8 @@ JOB_PODS, REPLICAS, MESOS_TASKS = 20, 4, 4
 MESOS_TASK_SIZE = {"cpus": 0.01, "mem": 32}
 WAIT = "--timeout=5m"
 TRANSFER_TIMEOUT_S = 120
+CONTROL = "control: runs a CPU-second"
+CONTROL_PROCESSES = 20
 
 # Yields the number of operations that it has completed since it last yielded.
 Workload = Callable[[Cluster, str], Iterator[int]]
@@ -113,12 +121,38 @@ def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
 WORKLOADS: list[Workload] = [jobs, rollouts, claims, mesos_tasks]
 
 
+def control() -> float:
+    """Starts processes, as the agents do, and returns how many of them one second of CPU time pays for."""
+    used_s = 0.0
+    for _ in range(CONTROL_PROCESSES):
+        pid = os.posix_spawn("/bin/sh", ["sh", "-c", "i=0; while [ $i -lt 2000 ]; do i=$((i+1)); done"], {})
+        usage = os.wait4(pid, 0)[2]
+        used_s += usage.ru_utime + usage.ru_stime
+    return CONTROL_PROCESSES / used_s
+
+
+def processes(cluster: Cluster, role: str) -> list[int]:
+    pattern = f" {role} .*--data-dir {cluster.directory / 'stoa-data'}/"
+    return [int(pid) for pid in subprocess.check_output(["pgrep", "-f", pattern], text=True).split()]
+
+
+def cpu_ms(cluster: Cluster) -> Counter[str]:
+    """Returns the CPU time so far, by role."""
+    used = Counter[str]()
+    for role in ("server", "agent"):
+        for pid in processes(cluster, role):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+                used[role] += (int(user) + int(system)) * 1000 // os.sysconf("SC_CLK_TCK")
+    return used
+
+
 def sample(cluster: Cluster) -> Counter[str]:
-    usage, data = Counter[str](), cluster.directory / "stoa-data"
+    usage, data = Counter[str]({CONTROL: round(control())}), cluster.directory / "stoa-data"
     for role, prefix in (("server", "s"), ("agent", "a")):
-        for pid in subprocess.check_output(["pgrep", "-f", f" {role} .*--data-dir {data}/"], text=True).split():
+        for pid in processes(cluster, role):
             try:
-                kilobytes, descriptors = anonymous_kb(int(pid)), len(os.listdir(f"/proc/{pid}/fd"))
+                kilobytes, descriptors = anonymous_kb(pid), len(os.listdir(f"/proc/{pid}/fd"))
             except (FileNotFoundError, ProcessLookupError, IndexError):
                 # A short-lived child has its parent's command line until it executes its program.
                 continue
@@ -130,7 +164,8 @@ def sample(cluster: Cluster) -> Counter[str]:
 
 
 def measure_period(cluster: Cluster, period_s: float, done: Counter[str], workloads: list[Future[None]]) -> dict[str, float]:
-    """Returns the mean usage, and the operations a minute."""
+    """Returns the mean usage, the operations a minute, and their CPU time."""
+    cpu_before = cpu_ms(cluster)
     began, before, samples = time.monotonic(), done.copy(), []
     count = math.ceil(period_s / SAMPLE_S)
     for number in range(1, count + 1):
@@ -139,7 +174,9 @@ def measure_period(cluster: Cluster, period_s: float, done: Counter[str], worklo
             failed.result()
         samples.append(sample(cluster))
     rates = {name: (total - before[name]) * 60 / (time.monotonic() - began) for name, total in done.copy().items()}
-    return {name: statistics.fmean(one[name] for one in samples) for name in samples[0]} | rates
+    operations = max(1, done.copy().total() - before.total())
+    costs = {f"{role}s: CPU µs an operation": used * 1000 / operations for role, used in (cpu_ms(cluster) - cpu_before).items()}
+    return {name: statistics.fmean(one[name] for one in samples) for name in samples[0]} | rates | costs
 
 
 def transfer_leadership(cluster: Cluster, server: str) -> None:
@@ -191,10 +228,13 @@ def main() -> None:
     with local_cluster(args.stoa, "--replicas=3", "--agents=2") as cluster:
         periods = soak(cluster, schedule.leaders, period_s)
     reference, code = periods[schedule.reference_period], 0
+    speed = periods[-1][CONTROL] / reference[CONTROL]
     for name, last in periods[-1].items():
         change = last / reference[name] - 1 if reference[name] else math.inf
         print(f"{name}: {reference[name]:.0f} to {last:.0f}, {change:+.1%}")
-        if name.endswith(schedule.checked) and abs(change) > schedule.tolerance:
+        if name.endswith("a minute"):
+            change = (change + 1) / speed - 1
+        if "CPU" not in name and name.endswith(schedule.checked) and abs(change) > schedule.tolerance:
             code = 3
     sys.exit(code)
 

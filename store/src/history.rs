@@ -105,6 +105,8 @@ pub(crate) struct ChangeHistory {
     bytes: usize,
     bytes_max: usize,
     age_max_ms: u64,
+    /// How long no change has arrived, at least.
+    quiet_ms: u64,
 }
 
 impl ChangeHistory {
@@ -115,6 +117,7 @@ impl ChangeHistory {
             bytes: 0,
             bytes_max,
             age_max_ms,
+            quiet_ms: 0,
         }
     }
 
@@ -128,7 +131,16 @@ impl ChangeHistory {
         debug_assert_eq!(record.revision, self.last() + 1, "history has no gaps");
         self.bytes += memory_bytes(&record);
         self.records.push_back(record);
+        self.quiet_ms = 0;
         self.compact();
+    }
+
+    /// Lets time pass without a change. Otherwise a cluster that falls quiet after a burst would keep
+    /// the burst's objects.
+    pub(crate) fn pass_time(&mut self, elapsed_ms: u64) {
+        self.quiet_ms = self.quiet_ms.saturating_add(elapsed_ms);
+        self.compact();
+        self.records.shrink_to(self.records.len() * 2);
     }
 
     /// The oldest revision that can be read back.
@@ -197,12 +209,13 @@ impl ChangeHistory {
 
     fn compact(&mut self) {
         let newest_ms = self.records.back().map_or(0, |change| change.stamp_ms);
+        let now_ms = newest_ms.saturating_add(self.quiet_ms);
         // Keep at least the newest change, so that one huge value does not expire every watch.
         while self.records.len() > 1 {
             let Some(oldest) = self.records.front() else {
                 return;
             };
-            let expired = oldest.stamp_ms.saturating_add(self.age_max_ms) < newest_ms;
+            let expired = oldest.stamp_ms.saturating_add(self.age_max_ms) < now_ms;
             if self.bytes <= self.bytes_max && !expired {
                 return;
             }
@@ -248,6 +261,17 @@ mod tests {
             history.push(record(11 + n as u64, *stamp));
         }
         history
+    }
+
+    #[test]
+    fn history_expires_while_nothing_is_written() {
+        let mut history = filled(1 << 20, 100, &[0, 30, 60]);
+        for oldest in [10, 11, 12, 12] {
+            history.pass_time(30);
+            assert_eq!(history.oldest(), oldest);
+        }
+        history.push(record(14, 150));
+        assert_eq!(history.oldest(), 12, "a new change tells the time");
     }
 
     #[test]

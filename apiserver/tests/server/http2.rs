@@ -108,7 +108,7 @@ async fn a_watch_whose_own_window_stays_closed_is_reset_alone() {
     .await;
     let admin = server.admin_without_keep_alive().await;
     let large = json!({"metadata": {"name": "large"}, "data": {"k": "x".repeat(200_000)}});
-    let created = raw(&admin, "POST", MAPS, &[JSON], &large.to_string()).await;
+    let created = raw(&admin, "POST", MAPS, &[JSON], large.to_string()).await;
     assert_eq!(created.0, 201);
 
     let mut talk = connect(&server).await;

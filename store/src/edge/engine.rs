@@ -23,11 +23,12 @@ const BLOCKING_THREADS_MAX: usize = 4;
 pub(crate) struct StoreRuntime(Option<Runtime>);
 
 impl StoreRuntime {
-    pub(crate) fn start() -> io::Result<Self> {
+    pub(crate) fn start(on_park: fn()) -> io::Result<Self> {
         Builder::new_multi_thread()
             .worker_threads(threads())
             .max_blocking_threads(BLOCKING_THREADS_MAX)
             .thread_name("stoa-store")
+            .on_thread_park(on_park)
             .enable_all()
             .build()
             .map(|runtime| Self(Some(runtime)))

@@ -72,7 +72,7 @@ impl fmt::Debug for PeerTls {
 }
 
 /// Size and time limits. `Default` suits three replicas on one busy two-core host.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct StoreLimits {
     /// Memory for the history of changes, at most; 48 MiB by default. With objects of 1 KiB that is
     /// 20,000 changes, or some seconds of the fastest burst: time for a watch to resume elsewhere.
@@ -84,7 +84,8 @@ pub struct StoreLimits {
     pub resident_bytes: u64,
     /// Values under these prefixes are seldom read. They leave memory as soon as a checkpoint has them.
     pub cold_prefixes: &'static [&'static [u8]],
-    /// Age after which a change may be forgotten, by the proposers' clocks.
+    /// Age after which a change may be forgotten, by the proposers' clocks. An idle watcher gets a
+    /// bookmark every minute. The history holds deleted objects, so a burst's memory stays this long.
     pub history_age_ms: u64,
     /// Interval between the leader's heartbeats.
     pub heartbeat_ms: u64,
@@ -123,6 +124,9 @@ pub struct StoreLimits {
     /// Keeps CPUs from halting while unbatched writes or reads arrive within 2 ms of each other.
     /// Only with up to 4 CPUs and no CPU quota. See `edge/idle_poll.rs`.
     pub idle_poll: bool,
+    /// Each of the store's threads calls this before it sleeps. They allocate all values, and only
+    /// a thread itself can return its free memory to the kernel.
+    pub release_memory: fn(),
 }
 
 impl Default for StoreLimits {
@@ -131,7 +135,7 @@ impl Default for StoreLimits {
             history_bytes: 48 << 20,
             resident_bytes: 64 << 20,
             cold_prefixes: &[],
-            history_age_ms: 5 * 60 * 1000,
+            history_age_ms: 3 * 60 * 1000,
             heartbeat_ms: 100,
             election_ms: (500, 1000),
             request_timeout: Duration::from_secs(10),
@@ -147,6 +151,7 @@ impl Default for StoreLimits {
             reserve_bytes: 64 << 20,
             essential_prefixes: &[],
             idle_poll: false,
+            release_memory: || {},
         }
     }
 }

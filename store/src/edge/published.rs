@@ -58,6 +58,9 @@ struct LatestState {
     concealed: BTreeSet<Revision>,
 }
 
+/// How often the history is checked for changes that have expired.
+const HISTORY_CHECK_MS: u64 = 5_000;
+
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HistorySize {
@@ -113,6 +116,20 @@ impl PublishedState {
         });
         self.prune_rebuilt();
         self.publish_progress(image);
+    }
+
+    /// Expires the history while no change arrives. Never returns.
+    pub(crate) async fn expire_history(self: Arc<Self>) {
+        loop {
+            let revision = self.progress().revision;
+            tokio::time::sleep(Duration::from_millis(HISTORY_CHECK_MS)).await;
+            self.write(|latest| {
+                let is_quiet = latest.view.revision() == revision;
+                let quiet_ms = if is_quiet { HISTORY_CHECK_MS } else { 0 };
+                latest.history.pass_time(quiet_ms);
+            });
+            self.prune_rebuilt();
+        }
     }
 
     /// Records the digest right after the image's last entry.

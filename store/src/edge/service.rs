@@ -137,6 +137,7 @@ impl ReplicaTasks {
         tasks.spawn(alarm::run(Arc::clone(core)));
         tasks.spawn(membership_check::run(Arc::clone(core)));
         tasks.spawn(checkpoints::run(Arc::clone(core)));
+        tasks.spawn(Arc::clone(&core.published).expire_history());
         tasks.spawn(announce(Arc::clone(core)));
         tasks.spawn(low_disk::run(core.space.clone()));
         tasks.spawn(handover::run(Arc::clone(core)));

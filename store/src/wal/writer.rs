@@ -15,7 +15,7 @@ const RESERVED_BYTES: u64 = 2 * HEADER_BYTES as u64;
 /// would read it first, and recycled segments are never in memory.
 const PAGE: u64 = 4096;
 /// A buffer that one batch made larger than this is freed.
-const BUFFER_KEEP: usize = 4 << 20;
+const BUFFER_KEEP: usize = 1 << 20;
 
 /// Why an entry cannot be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
