@@ -33,6 +33,7 @@ mod policies;
 mod ports;
 pub mod problem;
 mod reconcile;
+mod reuse;
 mod saved_tables;
 pub mod service_table;
 mod socket;
@@ -52,13 +53,14 @@ use stoa_runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::Notify;
 
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{Instrument, warn};
 
 use self::bridges::AgentBridges;
 use self::etc_files::EtcFiles;
 use self::firewall::HostFirewall;
 use self::network_dir::NetworkDir;
 use self::plugins::CniAttachment;
+use self::reuse::IdleNetworks;
 use crate::dns::Dns;
 use crate::port::{PublishedPort, published_ports};
 use crate::{NetworkOptions, NetworkRecord, cni};
@@ -83,6 +85,7 @@ struct Inner {
     service_damage: Arc<Notify>,
     /// Serializes network setup and teardown per run ID.
     locks: KeyedMutex<()>,
+    idle: IdleNetworks,
 }
 
 impl NetworkManager {
@@ -113,6 +116,7 @@ impl NetworkManager {
             data_dir,
             options,
             locks: KeyedMutex::default(),
+            idle: IdleNetworks::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -135,11 +139,11 @@ impl NetworkManager {
         let id = id.clone();
         let pod = pod.clone();
         let ports = ports.to_vec();
-        let created = tokio::spawn(async move {
+        let set_up = async move {
             let _guard = guard;
             this.set_up(&id, &pod, &ports).await
-        });
-        let created = created.await;
+        };
+        let created = tokio::spawn(set_up.in_current_span()).await;
         created.map_err(|panic| format!("the agent cannot create the task's network: {panic}"))?
     }
 
@@ -173,8 +177,10 @@ impl NetworkManager {
         pod: &RunContainers,
         ports: &[ContainerPort],
     ) -> Result<RunNetwork, String> {
-        let removed = self.remove(id).await;
-        removed.map_err(|e| format!("cannot clean up the task's previous network: {e}"))?;
+        if self.inner.network_dir(id).0.exists() {
+            let removed = self.remove(id).await;
+            removed.map_err(|e| format!("cannot clean up the task's previous network: {e}"))?;
+        }
         let attached = match &pod.network {
             NetworkMode::Host => {
                 Err("a task on the host network does not need its own network".to_owned())

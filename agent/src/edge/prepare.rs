@@ -243,8 +243,8 @@ impl RunPreparer {
 
     /// Releases the host resources of a finished run. Idempotent.
     pub(crate) async fn release(&self, id: &RunId) {
-        // A plain command has no resources besides its files, and a tenant's its own `/tmp`.
-        let containers = match self.data_dir.run(id).spec() {
+        let spec = match self.data_dir.run(id).spec() {
+            // A plain command has no resources besides its files, and a tenant's its own `/tmp`.
             Ok(
                 None
                 | Some(RunSpec {
@@ -253,12 +253,13 @@ impl RunPreparer {
                     ..
                 }),
             ) => return,
-            read => read.ok().flatten().and_then(|spec| spec.container_spec),
+            read => read.ok().flatten(),
         };
         let _guard = self.locks.lock(&id.to_string()).await;
-        if let Err(error) = self.networks.release(id).await {
+        if let Err(error) = self.release_network(id, spec.as_ref()).await {
             warn!(run = %id, %error, "cannot tear down the run's network; will retry when the agent restarts");
         }
+        let containers = spec.and_then(|spec| spec.container_spec);
         let run = id.clone();
         let volumes = self.volumes.clone();
         let images = self.images.clone();

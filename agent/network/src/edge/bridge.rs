@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use self::veth::veth_name;
-pub(super) use self::veth::{connect, disconnect, is_connected};
+pub(super) use self::veth::{connect, disconnect, is_connected, is_current};
 use super::flows;
 use super::ports::ReservedPort;
 use super::socket::{NetlinkSocket, is_errno};
@@ -129,6 +129,19 @@ impl BridgeManager {
     pub(super) fn probe_lease(&self, mtu: u32) -> Option<IpLease> {
         let device = self.device.as_ref()?;
         Some(device.lease(device.subnet.network(), Some(mtu), &self.options))
+    }
+
+    /// Returns the lease of a run that is on this bridge.
+    pub(super) fn lease(&self, id: &RunId, mtu: Option<u32>) -> Option<IpLease> {
+        let address = self.endpoints.get(id)?.address;
+        Some(self.device.as_ref()?.lease(address, mtu, &self.options))
+    }
+
+    /// Gives the address of a finished run to a new one.
+    pub(super) fn hand_over(&mut self, earlier: &RunId, id: &RunId) {
+        if let Some(endpoint) = self.endpoints.remove(earlier) {
+            self.endpoints.insert(id.clone(), endpoint);
+        }
     }
 
     /// Returns the address of each connected run.

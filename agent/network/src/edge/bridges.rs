@@ -227,7 +227,10 @@ impl NetworkManager {
     }
 
     /// Waits for what a new run needs from the servers. Returns `None` for the host-local bridge.
-    async fn prepare_bridge(&self, id: &RunId) -> Result<Option<BridgeHold<'_>>, String> {
+    pub(super) async fn prepare_bridge(
+        &self,
+        id: &RunId,
+    ) -> Result<Option<BridgeHold<'_>>, String> {
         let bridges = &self.inner.bridges;
         if !bridges.joins_cluster {
             return Ok(None);
@@ -253,6 +256,9 @@ impl NetworkManager {
         ports: Vec<PublishedPort>,
     ) -> Result<RunNetwork, String> {
         let failed = |e| setup_error("connect the task to a bridge", &e);
+        if let Some(network) = Box::pin(self.reuse_idle(id, pod)).await? {
+            return Ok(network);
+        }
         let held = ports::reserve(&ports).await?;
         let hold = self.prepare_bridge(id).await?;
         let is_host_local = hold.is_none();
@@ -277,7 +283,7 @@ impl NetworkManager {
                 address: lease.address,
                 ports,
             })?;
-            inner.bridges.policies.add_run(&id, lease.address)?;
+            inner.bridges.policies.add_run(&id, lease.address, None)?;
             namespace::create(&dir.namespace(), |handles| {
                 bridge::connect(handles, &lease, bandwidth)
             })?;

@@ -2,8 +2,8 @@
 //! mounted into the run.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, Permissions};
-use std::io::{self, ErrorKind};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -98,9 +98,17 @@ impl NetworkDir {
             let path = self
                 .0
                 .join(container_path.rsplit('/').next().unwrap_or(container_path));
-            fs::write(&path, text)?;
+            // ext4 starts to write a file to disk when it is closed after a truncation to zero.
+            let mut options = File::options();
+            let mut file = options
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path)?;
+            file.write_all(text.as_bytes())?;
+            file.set_len(text.len() as u64)?;
             // The file must be readable whichever user the run's processes run as.
-            fs::set_permissions(&path, Permissions::from_mode(0o644))?;
+            file.set_permissions(Permissions::from_mode(0o644))?;
             written.insert((*container_path).to_owned(), path);
         }
         Ok(written)

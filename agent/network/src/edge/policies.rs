@@ -20,8 +20,9 @@ use stoa_manifests::kinds::peer_set::PeerSet;
 use stoa_manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork};
 use stoa_runtime::RunId;
 use stoa_runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
+use stoa_runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::bridge::is_bridged_traffic_filtered;
 use super::mac::agent_id;
@@ -51,6 +52,8 @@ pub(super) struct PolicyEnforcer {
     peer_sets: KindMirror<PeerSet>,
     pod_networks: KindMirror<PodNetwork>,
     dns_port: watch::Sender<Option<u16>>,
+    /// By namespace: when the last complete [`Self::catch_up`] began.
+    catch_ups: KeyedMutex<Option<Instant>>,
     options: NetworkOptions,
     /// Stays open, because closing it waits until the kernel has freed the deleted rules.
     socket: Mutex<Option<NetlinkSocket>>,
@@ -85,6 +88,7 @@ impl PolicyEnforcer {
             peer_sets: KindMirror::default(),
             pod_networks: KindMirror::default(),
             dns_port: watch::Sender::default(),
+            catch_ups: KeyedMutex::default(),
             options,
             socket: Mutex::default(),
             state: Mutex::new(EnforcerState {
@@ -163,7 +167,14 @@ impl PolicyEnforcer {
         let Some(target) = self.target(id) else {
             return;
         };
+        let called = Instant::now();
         let newest = async {
+            // Runs that start together share the first list that begins after their calls.
+            let mut last_begun = self.catch_ups.lock(&target.namespace).await;
+            if last_begun.is_some_and(|begun| begun > called) {
+                return;
+            }
+            let begun = Instant::now();
             let api = Api::<NetworkPolicy>::namespaced(client.clone(), &target.namespace);
             let listed = api.list_metadata(&ListParams::default()).await;
             for policy in listed.into_iter().flatten() {
@@ -174,13 +185,23 @@ impl PolicyEnforcer {
                 };
                 wait_for(&self.policies, is_known).await;
             }
+            *last_begun = Some(begun);
         };
         let _known_ones_apply = timeout(CATCH_UP_TIMEOUT, newest).await;
     }
 
-    /// Isolates a new run as the policies demand, or fails.
-    pub(super) fn add_run(&self, id: &RunId, address: Ipv4Addr) -> io::Result<()> {
+    /// Isolates a new run as the policies demand, or fails. `earlier` is the finished run from which
+    /// it takes over the address, so that rules which stay the same are not written.
+    pub(super) fn add_run(
+        &self,
+        id: &RunId,
+        address: Ipv4Addr,
+        earlier: Option<&RunId>,
+    ) -> io::Result<()> {
         let mut state = self.state();
+        if let Some(earlier) = earlier {
+            state.runs.remove(earlier);
+        }
         state.runs.insert(id.clone(), (address, None));
         self.enforce(&mut state, false)?;
 
@@ -219,7 +240,13 @@ impl PolicyEnforcer {
         Ok(())
     }
 
-    fn target(&self, id: &RunId) -> Option<PolicyTarget> {
+    /// Returns the task from which a run's rules were compiled.
+    pub(super) fn enforced_target(&self, id: &RunId) -> Option<PolicyTarget> {
+        self.state().runs.get(id)?.1.clone()
+    }
+
+    /// Returns a run's task, as the watch has it.
+    pub(super) fn target(&self, id: &RunId) -> Option<PolicyTarget> {
         self.tasks.borrow().synced_records()?.get(id.uid()).cloned()
     }
 

@@ -1,5 +1,7 @@
 //! Gives a run its network, the cluster's DNS, and the variables that hold its addresses.
 
+use std::io;
+
 use stoa_network::dns::ClusterDns;
 use stoa_network::{rewrite_agent_endpoint, rewrite_container_ip};
 use stoa_runtime::container_spec::{NetworkMode, PreparedResources, RunContainers};
@@ -85,6 +87,18 @@ impl RunPreparer {
         written.map_err(|error| format!("cannot write the task's /etc/resolv.conf: {error}"))
     }
 
+    /// Releases the network of a finished run. `spec` is `None` if it cannot be read.
+    pub(super) async fn release_network(
+        &self,
+        id: &RunId,
+        spec: Option<&RunSpec>,
+    ) -> io::Result<()> {
+        match spec.and_then(with_reusable_network) {
+            Some(run) => self.networks.release_or_keep(id, run).await,
+            None => self.networks.release(id).await,
+        }
+    }
+
     /// Fills the addresses of the run's network into the environments.
     pub(super) fn complete_env(&self, resources: &mut PreparedResources) {
         let network = resources.network.as_ref();
@@ -99,6 +113,28 @@ impl RunPreparer {
         }
         fill_addresses(&mut resources.env, &self.address.host(), own);
     }
+}
+
+/// Returns the containers of a finished run, if nothing has configured its network and no process is
+/// left in it.
+fn with_reusable_network(spec: &RunSpec) -> Option<&RunContainers> {
+    let run = spec.container_spec.as_ref()?;
+    if run.network != NetworkMode::Bridge || is_lent_agent(run) {
+        return None;
+    }
+    // A Pod may have sysctls, and the tasks of a Mesos executor join its network.
+    if run.pod.is_some() || run.mesos.is_some() {
+        return None;
+    }
+    // Only a command that runs as its namespace's user is certain to have no capability.
+    let has_image = run.containers.iter().any(|one| one.spec.image.is_some());
+    if spec.namespace_user.is_none() || has_image {
+        return None;
+    }
+
+    // The kernel removes only a cgroup without processes.
+    let is_empty = !spec.cgroups.is_empty() && !spec.cgroups.iter().any(|group| group.exists());
+    is_empty.then_some(run)
 }
 
 /// Whether the run is an agent of another cluster, whose tasks mean other Services by the same

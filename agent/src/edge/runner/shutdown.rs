@@ -107,6 +107,7 @@ impl AgentShutdown {
         let is_requested = self.socket.has_request();
         // No heartbeat may follow the last notice.
         components.shutdown().await;
+        preparer.networks.release_idle().await;
         if self.exit_grace_max_ms.is_some() || is_requested {
             self.services.dismiss_standby().await;
             self.services.remove_rules().await;
