@@ -7,11 +7,17 @@ use std::process::Command;
 use serde_json::{Value, json};
 use stoa_runtime::pilot::IndexRunId;
 
+use super::service::supervisor_pid;
 use super::supervisor::SUPERVISOR;
 use super::test_host::TestHost;
+use super::wait::until_true;
 
 /// All of them need root and mounts.
-pub(crate) const TESTS: [(&str, fn()); 7] = [
+pub(crate) const TESTS: [(&str, fn()); 8] = [
+    (
+        "namespace_user::a_supervisor_serves_only_one_namespace",
+        a_supervisor_serves_only_one_namespace,
+    ),
     (
         "namespace_user::temporary_files_belong_to_one_run",
         temporary_files_belong_to_one_run,
@@ -107,6 +113,23 @@ fn each_namespace_keeps_its_own_id() {
     assert_eq!(output(&host, "d"), "54321\n54321\n");
     put(&host, "e", "team-b", "true", json!({"namespaceUid": 0}));
     host.until_state("e", "Failed");
+}
+
+fn a_supervisor_serves_only_one_namespace() {
+    let host = TestHost::started();
+    let run = |name: &str, namespace| {
+        let script = "ls -A /tmp /dev/shm; touch /tmp/left /dev/shm/left";
+        put(&host, name, namespace, script, json!({}));
+        assert!(!output(&host, name).contains("left"));
+        supervisor_pid(&host, name)
+    };
+    let mut round = 0;
+    until_true("a reused supervisor", || {
+        round += 1;
+        let first = run(&format!("first{round}"), "team-a");
+        assert_ne!(run(&format!("other{round}"), "team-b"), first);
+        run(&format!("second{round}"), "team-a") == first
+    });
 }
 
 fn only_its_own_files_and_processes_are_visible() {

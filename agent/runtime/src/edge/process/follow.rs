@@ -14,7 +14,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use super::claimant::{claimant_pidfd, signal_supervisor};
-use super::reuse::IdleSupervisor;
+use super::reuse::{IdleSupervisor, SupervisorGroup};
 use super::{cgroup, freezer, kill};
 use crate::edge::files::run::{RUN_STATE_FILES, RunClaim, RunDir};
 use crate::edge::files::unless_disk_full;
@@ -36,23 +36,27 @@ pub struct Supervisor {
 #[derive(Debug)]
 enum SupervisorOrigin {
     /// Forked by the fork server. The supervisor holds the other end of this socket until it exits.
-    Socket(OwnedFd),
+    Socket(OwnedFd, Option<SupervisorGroup>),
     /// Spawned directly as a child of the agent.
     Child(Child),
 }
 
 impl Supervisor {
     /// Wraps a supervisor from the fork server, given the agent's ends of its pipe and socket.
-    pub(super) const fn from_fork_server(started_pipe: OwnedFd, socket: OwnedFd) -> Self {
+    pub(super) const fn from_fork_server(
+        started_pipe: OwnedFd,
+        socket: OwnedFd,
+        group: Option<SupervisorGroup>,
+    ) -> Self {
         Self {
             started_pipe: Some(started_pipe),
-            origin: SupervisorOrigin::Socket(socket),
+            origin: SupervisorOrigin::Socket(socket, group),
         }
     }
 
     /// Returns true if the supervisor was requested from the fork server.
     pub const fn is_from_fork_server(&self) -> bool {
-        matches!(self.origin, SupervisorOrigin::Socket(_))
+        matches!(self.origin, SupervisorOrigin::Socket(..))
     }
 
     /// Waits until the command is running or the supervisor has exited.
@@ -66,7 +70,9 @@ impl Supervisor {
     /// Waits until the supervisor is done with the run. Returns it if it can take another.
     pub async fn wait_until_done(self) -> io::Result<Option<IdleSupervisor>> {
         let mut child = match self.origin {
-            SupervisorOrigin::Socket(socket) => return IdleSupervisor::wait_for(socket).await,
+            SupervisorOrigin::Socket(socket, group) => {
+                return IdleSupervisor::wait_for(socket, group).await;
+            }
             SupervisorOrigin::Child(child) => child,
         };
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);

@@ -30,7 +30,7 @@ use rustix::thread::set_name;
 use rustix::{cmsg_space, stdio};
 
 use super::follow::{self, Supervisor};
-use super::reuse::{self, IdleSupervisors};
+use super::reuse::{self, IdleSupervisors, SupervisorGroup};
 use super::supervise::{self, SuperviseOutcome};
 use super::supervisor_output::log_error;
 use crate::RunSpec;
@@ -96,13 +96,17 @@ impl ForkServer {
         let (started_pipe, stdout) = io::pipe()?;
         let (socket, theirs) = request_sockets()?;
         let fds = [stdout.as_fd(), log.as_fd(), theirs.as_fd()];
-        let mut idle = iter::from_fn(|| self.idle.pop());
-        let is_reused = reuse::may_share_supervisor(dir, spec)?
-            && idle.any(|supervisor| send(&supervisor.0, dir, &fds).is_ok());
+        let group = SupervisorGroup::of(dir, spec)?;
+        let mut idle = iter::from_fn(|| self.idle.pop(group.as_ref()?));
+        let is_reused = idle.any(|socket| send(&socket, dir, &fds).is_ok());
         if !is_reused {
             self.request(dir, &fds)?;
         }
-        Ok(Supervisor::from_fork_server(started_pipe.into(), socket))
+        Ok(Supervisor::from_fork_server(
+            started_pipe.into(),
+            socket,
+            group,
+        ))
     }
 
     fn request(&self, dir: &RunDir, fds: &[BorrowedFd<'_>; PASSED_FDS]) -> io::Result<()> {

@@ -5,7 +5,7 @@
 //! socket. It exits when none comes, or when the agent is gone.
 //!
 //! A supervisor's memory keeps parts of earlier runs, and a fork of it can be visible inside a
-//! container. So supervisors are shared only among runs that nothing isolates from each other.
+//! container. So supervisors are shared only within a [`SupervisorGroup`].
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -31,40 +31,79 @@ const IDLE_TIMEOUT: Timespec = Timespec {
 /// The most supervisors that wait. It is the number of launches that an agent runs at a time.
 const IDLE_MAX: usize = 16;
 
-/// Whether the run may get the supervisor of an earlier run, and leave it to a later one.
-pub(super) fn may_share_supervisor(dir: &RunDir, spec: &RunSpec) -> io::Result<bool> {
-    let Some(run) = &spec.container_spec else {
-        // Root's Mesos task has its own mounts, which only open its sandbox to other users.
-        let is_shareable = |step| is_unconfined(step) || matches!(step, IsolationStep::Root(_));
-        return Ok(!dir.has_plans()? && spec.steps.iter().all(is_shareable));
-    };
-    if run.is_pilot {
-        return Ok(false);
-    }
-    // Without cgroups, the processes of containers are found through their supervisor.
-    if run.containers.len() != 1 || spec.cgroups.is_empty() {
-        return Ok(false);
-    }
-    let plans = dir.plans()?.unwrap_or_default();
-    Ok(
-        matches!(&plans[..], [plan] if !plan.has_pid_namespace() && plan.steps.iter().all(is_unconfined)),
-    )
+/// The runs that may share supervisors, because nothing isolates them from each other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum SupervisorGroup {
+    /// Commands with the agent's user and privileges.
+    Unconfined,
+    /// Commands that run as one unprivileged user of one namespace, in the host's PID namespace. Each
+    /// can already read the environment of the others.
+    User { namespace: String, uid: u32 },
 }
 
-/// The agent's socket to a supervisor that waits for a request.
+impl SupervisorGroup {
+    /// Returns `None` if the run needs a supervisor of its own.
+    pub(super) fn of(dir: &RunDir, spec: &RunSpec) -> io::Result<Option<Self>> {
+        let Some(run) = &spec.container_spec else {
+            if dir.has_plans()? {
+                return Ok(None);
+            }
+            // Root's Mesos task has its own mounts, which only open its sandbox to other users.
+            let is_shareable = |step| is_unconfined(step) || matches!(step, IsolationStep::Root(_));
+            if spec.steps.iter().all(is_shareable) {
+                return Ok(Some(Self::Unconfined));
+            }
+            return Ok(Self::of_user(spec));
+        };
+        // Without cgroups, the processes of containers are found through their supervisor.
+        if run.is_pilot || run.containers.len() != 1 || spec.cgroups.is_empty() {
+            return Ok(None);
+        }
+        let plans = dir.plans()?.unwrap_or_default();
+        let [plan] = &plans[..] else {
+            return Ok(None);
+        };
+        if plan.has_pid_namespace() || plan.has_image() {
+            return Ok(None);
+        }
+        if plan.steps.iter().all(is_unconfined) {
+            return Ok(Some(Self::Unconfined));
+        }
+        // The supervisor of a Pod enters the Pod's namespaces itself.
+        if !run.policy().plans_together || plan.steps.contains(&IsolationStep::Users) {
+            return Ok(None);
+        }
+        Ok(Self::of_user(spec))
+    }
+
+    fn of_user(spec: &RunSpec) -> Option<Self> {
+        let (uid, _) = spec.namespace_user.as_ref()?.ids()?;
+        let namespace = spec.namespace.clone();
+        Some(Self::User { namespace, uid })
+    }
+}
+
+/// A supervisor that waits for a request.
 #[derive(Debug)]
-pub struct IdleSupervisor(pub(super) OwnedFd);
+pub struct IdleSupervisor {
+    socket: OwnedFd,
+    group: SupervisorGroup,
+}
 
 impl IdleSupervisor {
     /// Waits until the supervisor is idle. Returns `None` if it exits instead.
-    pub(super) async fn wait_for(socket: OwnedFd) -> io::Result<Option<Self>> {
+    pub(super) async fn wait_for(
+        socket: OwnedFd,
+        group: Option<SupervisorGroup>,
+    ) -> io::Result<Option<Self>> {
         let socket = UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         let mut socket = tokio::net::UnixStream::from_std(socket)?;
         if socket.read(&mut [0]).await? == 0 {
             return Ok(None);
         }
-        Ok(Some(Self(socket.into_std()?.into())))
+        let socket = socket.into_std()?.into();
+        Ok(group.map(|group| Self { socket, group }))
     }
 }
 
@@ -82,8 +121,11 @@ impl IdleSupervisors {
         all.push(supervisor);
     }
 
-    pub(super) fn pop(&self) -> Option<IdleSupervisor> {
-        self.lock().pop()
+    /// Removes the group's newest supervisor, and returns the agent's socket to it.
+    pub(super) fn pop(&self, group: &SupervisorGroup) -> Option<OwnedFd> {
+        let mut all = self.lock();
+        let position = all.iter().rposition(|idle| idle.group == *group)?;
+        Some(all.remove(position).socket)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<IdleSupervisor>> {

@@ -21,8 +21,9 @@ use rustix::process::{getpid, set_child_subreaper, setsid};
 use super::container::ContainerTermination;
 use super::descendants::kill_descendants;
 use super::process_set::{ForkedChild, SupervisedRun};
+use super::reuse::SupervisorGroup;
 use super::supervisor_output::{log_error, log_run_error};
-use super::{cgroup, enter, fork_server, kill, pilot, reuse};
+use super::{cgroup, enter, fork_server, kill, pilot};
 use crate::edge::files::is_disk_full;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
@@ -127,7 +128,7 @@ fn supervise_run(dir: &RunDir, single_threaded: SingleThreaded) -> io::Result<Su
     let spec = dir
         .spec()?
         .ok_or_else(|| io::Error::other("spec.json is missing"))?;
-    let mut is_reusable = reuse::may_share_supervisor(dir, &spec).unwrap_or(false);
+    let mut is_reusable = matches!(SupervisorGroup::of(dir, &spec), Ok(Some(_)));
     let claim = RunClaim::for_current_process(false)?;
     if !dir.claim(&claim)? {
         return Ok(SuperviseOutcome::Exit(EXIT_ALREADY_CLAIMED.into()));
