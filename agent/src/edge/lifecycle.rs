@@ -137,6 +137,7 @@ impl LifecycleWorkers {
 /// # Errors
 /// The records cannot be read.
 pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
+    let dir = &dir.snapshot()?;
     if !dir.has_directives()? && !dir.has_plans()? {
         return Ok(Vec::new());
     }

@@ -140,6 +140,8 @@ pub(super) struct RunEntry {
     pub(super) is_foreign: bool,
     /// Whether the run must wait for its default executor to start.
     pub(super) awaits_parent: bool,
+    /// The run is not reported as running before this time, in milliseconds.
+    pub(super) start_due_ms: u64,
     stored: Option<StoredStatus>,
     /// The last status that this agent process reported and the servers stored.
     reported: Option<ObservedStatus>,
@@ -193,6 +195,7 @@ impl RunEntry {
             gc_at_ms: None,
             is_dirty: false,
             is_foreign: false,
+            start_due_ms: 0,
             stored: None,
             reported: None,
             detail_due_ms: None,
@@ -393,12 +396,15 @@ impl RunEntry {
             .then_some(backoff.until_ms)
     }
 
-    /// A state change is reported at once. Other changes are reported after
+    /// A state change is reported at once, unless it is a deferred start. Other changes are reported after
     /// [`DETAIL_DEBOUNCE_MS`], with the values at that time.
     fn status_report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
         let Some(stored) = &self.stored else {
             return ReportDue::Nothing;
         };
+        if now_ms < self.start_due_ms && matches!(self.run, RunState::Running { .. }) {
+            return ReportDue::Later(self.start_due_ms);
+        }
         let stored_state = StoredTaskState {
             state: stored.status.state,
             stop: stored.stop,

@@ -124,6 +124,26 @@ pub enum Effect {
     KeepOutput(RunId, String, String),
 }
 
+impl Effect {
+    /// Returns the run that the effect concerns.
+    #[must_use]
+    pub const fn run(&self) -> &RunId {
+        match self {
+            Self::Checkpoint(id, _)
+            | Self::Fetch(id)
+            | Self::ManageContainers(id)
+            | Self::UpdateSpec(id, _)
+            | Self::Spawn(id)
+            | Self::Abort(id, ..)
+            | Self::Terminate(id, _)
+            | Self::Destroy(id, _)
+            | Self::MarkReported(id)
+            | Self::Remove(id)
+            | Self::KeepOutput(id, ..) => id,
+        }
+    }
+}
+
 /// All runs of this agent.
 #[derive(Debug)]
 pub struct TaskManager {
@@ -149,6 +169,8 @@ pub struct TaskManager {
     is_list_restored: bool,
     /// During a burst of launches, no batch of reports is sent before this time.
     next_batch_ms: u64,
+    /// Until this time, the next run is expected to be short.
+    short_runs_until_ms: u64,
     /// Whether the agent is shutting down, so that nothing new is started.
     is_shutting_down: bool,
     /// Set during the first phase of a shutdown.
@@ -174,6 +196,7 @@ impl TaskManager {
             awaits_list: false,
             is_list_restored: false,
             next_batch_ms: 0,
+            short_runs_until_ms: 0,
             is_shutting_down: false,
             shutdown: None,
         }
@@ -256,6 +279,12 @@ impl TaskManager {
     #[must_use]
     pub fn run(&self, id: &RunId) -> Option<&RunState> {
         self.runs.get(id).map(|entry| &entry.run)
+    }
+
+    /// Returns the namespace and the name of a run's task.
+    pub(crate) fn task_name(&self, id: &RunId) -> Option<(&str, &str)> {
+        let spec = &self.runs.get(id)?.spec;
+        Some((&spec.namespace, &spec.name))
     }
 
     fn runs_of(&self, uid: &str) -> Vec<RunId> {
@@ -351,6 +380,7 @@ impl TaskManager {
         ) {
             self.timers.insert((now_ms + STARTING_AFTER_MS, id.clone()));
         }
+        self.defer_start_report(id, now_ms);
         self.update_launch_queue(id, was_over);
     }
 

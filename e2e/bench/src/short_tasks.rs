@@ -74,8 +74,9 @@ pub struct Options {
 }
 
 /// Each system whose rate has a target, the system that it is compared with, and the target in percent.
-const COMPARISONS: [(TaskRunner, TaskRunner, f64); 4] = [
-    (TaskRunner::Tasks, TaskRunner::Hyperqueue, 100.0),
+const COMPARISONS: [(TaskRunner, TaskRunner, f64); 5] = [
+    (TaskRunner::Tasks, TaskRunner::Hyperqueue, 110.0),
+    (TaskRunner::TenantTasks, TaskRunner::Hyperqueue, 60.0),
     (TaskRunner::TenantArray, TaskRunner::Hyperqueue, 200.0),
     (TaskRunner::Library, TaskRunner::Tasks, 80.0),
     (TaskRunner::Mesos, TaskRunner::Tasks, 80.0),

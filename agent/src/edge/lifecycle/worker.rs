@@ -28,6 +28,10 @@ use crate::task::{ContainersReport, Event, RunEvent, RunFailure, RunNote};
 /// Delay before retrying after a host error such as EMFILE or a full disk.
 const RETRY_DELAY_MS: u64 = 2_000;
 
+/// How long the worker of a Task with one container ignores its records once that can start. The agent
+/// learns of the start and the end from the supervisor. A short run would wake the worker six more times.
+const QUIET_MS: u64 = 100;
+
 type SpecUpdates = watch::Receiver<Option<Box<RunSpec>>>;
 
 struct LifecycleWorker {
@@ -35,6 +39,8 @@ struct LifecycleWorker {
     id: RunId,
     dir: RunDir,
     changes: FileWatcher,
+    /// See [`QUIET_MS`].
+    quiet_until_ms: u64,
     state: LifecycleState,
     jobs: LifecycleJobs,
     /// The agent's own records, as they are on disk.
@@ -103,23 +109,32 @@ pub(super) async fn run(
                 return Some(cause);
             },
             Ok(()) = updates.changed() => is_updated = true,
-            () = worker.changes.wait(), if retry_ms.is_none() => {}
+            () = wait_for_change(&worker.changes, worker.quiet_until_ms), if retry_ms.is_none() => {}
             () = clock::sleep_until(wake_ms) => {}
         }
     }
+    let last = worker.dir.snapshot().ok()?;
     // The last records may hold events, for example those of a short-lived container.
-    if records::observe(&mut worker.state, &worker.dir).is_ok() {
+    if records::observe(&mut worker.state, &last).is_ok() {
         worker.record_events();
     }
     // A run that has already ended has still been running.
     if !worker.reported.has_started
-        && let Ok(Some(started)) = worker.dir.started()
-        && let Ok(Some(_)) = worker.dir.exit()
+        && let Ok(Some(started)) = last.started()
+        && let Ok(Some(_)) = last.exit()
     {
         worker.report_status().await;
         worker.report_start(started).await;
     }
     None
+}
+
+/// Waits for a change of the records. One before `quiet_until_ms` is noticed at that time.
+async fn wait_for_change(changes: &FileWatcher, quiet_until_ms: u64) {
+    if clock::now_ms() < quiet_until_ms {
+        clock::sleep_until(Some(quiet_until_ms)).await;
+    }
+    changes.wait().await;
 }
 
 /// Returns whether the run has no supervisor, and fails instead of waiting for its host.
@@ -148,8 +163,9 @@ impl LifecycleWorker {
         let changes = FileWatcher::new();
         changes.add_entries(dir.path(), RUN_STATE_FILES)?;
         changes.add_dir(&dir.path().join("members"))?;
-        let mut stored = records::load(&dir)?;
-        let is_claimed = dir.read_claim()?.is_some();
+        let snapshot = dir.snapshot()?;
+        let mut stored = records::load(&snapshot)?;
+        let is_claimed = snapshot.read_claim()?.is_some();
         let is_together = stored.spec.policy().plans_together;
         if is_together && !is_claimed {
             // What an earlier agent process has prepared may be incomplete or gone.
@@ -174,6 +190,7 @@ impl LifecycleWorker {
             id: id.clone(),
             dir,
             changes,
+            quiet_until_ms: 0,
             stored: Arc::new(stored),
             progress: RunNote::Message(None),
             failure: None,
@@ -199,11 +216,12 @@ impl LifecycleWorker {
         }
         // The supervisor records a container's start before the run's. Reading in the opposite
         // order puts both into one status.
-        let started = self.dir.started()?;
+        let snapshot = self.dir.snapshot()?;
+        let started = snapshot.started()?;
         if let Some(started) = started {
             self.state.on_started(started.at_us, now());
         }
-        records::observe(&mut self.state, &self.dir)?;
+        records::observe(&mut self.state, &snapshot)?;
         let failure = self
             .failure
             .take()
@@ -227,6 +245,9 @@ impl LifecycleWorker {
         }
         if !self.reported.can_start && self.state.can_start() && stored.is_ok() {
             self.reported.can_start = true;
+            if !is_eager && self.state.containers().len() == 1 {
+                self.quiet_until_ms = clock::now_ms() + QUIET_MS;
+            }
             self.send(Event::Run(self.id.clone(), RunEvent::Fetched))
                 .await;
         }

@@ -3,7 +3,7 @@
 use stoa_runtime::RunId;
 
 use super::{Effect, TaskManager};
-use crate::task::run::RunEvent;
+use crate::task::run::{RunEvent, RunState};
 use crate::task::run_entry::{ReportDue, ReportResponse, StatusReport};
 
 /// Maximum number of reports per transaction. It is well below the server's limit, and enough for
@@ -14,7 +14,35 @@ const BATCH_MAX: usize = 256;
 /// a log entry and an fsync, and a launch in such a burst takes longer than this anyway.
 const BURST_INTERVAL_MS: u64 = 100;
 
+/// A run is short if it ends within this time after its start.
+const SHORT_RUN_MS: u64 = 100;
+
+/// For this long after a short run, the next Task is expected to be short too.
+const SHORT_RUNS_EXPECTED_MS: u64 = 1_000;
+
 impl TaskManager {
+    /// Follows a run's change of state. The report that a short run is running is outdated when it
+    /// arrives, but costs a write, and for a tenant also its PeerSet. So while runs are short, a start is
+    /// reported only once the run has outlasted [`SHORT_RUN_MS`].
+    pub(super) fn defer_start_report(&mut self, id: &RunId, now_ms: u64) {
+        let Some(entry) = self.runs.get_mut(id) else {
+            return;
+        };
+        // A Pod has phases, a framework waits for TASK_RUNNING, and a pilot for its ranges.
+        if entry.is_pod() || entry.spec.mesos.is_some() || entry.spec.is_pilot() {
+            return;
+        }
+        if let RunState::Ended { end, .. } = &entry.run
+            && let Some(started_us) = end.started_us
+            && end.finished_us.abs_diff(started_us) < SHORT_RUN_MS * 1_000
+        {
+            self.short_runs_until_ms = now_ms + SHORT_RUNS_EXPECTED_MS;
+        } else if matches!(entry.run, RunState::Running { .. }) && now_ms < self.short_runs_until_ms
+        {
+            entry.start_due_ms = now_ms + SHORT_RUN_MS;
+        }
+    }
+
     /// Returns the next batch of reports, or `None` if no report is due or a batch is already in
     /// flight. A batch stays in flight until [`super::Event::ReportResponses`] arrives.
     pub fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {

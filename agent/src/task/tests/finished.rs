@@ -193,3 +193,35 @@ fn a_removal_after_the_end_is_reported_until_it_is_stored() {
     assert_eq!(fixture.report(15), "0 Finished; ");
     assert_eq!(fixture.report(16), "");
 }
+
+#[test]
+fn after_a_short_run_a_start_is_reported_only_if_the_run_lasts() {
+    let after_short_run = |gap_ms: u64| {
+        let mut fixture = ManagerFixture::running();
+        let short = RunExit {
+            finished_us: STARTED.at_us + 5_000,
+            ..exited(1)
+        };
+        fixture.run(0, RunEvent::Ended(short));
+        assert_eq!(fixture.report(13), "0 Failed; mark 0");
+        fixture.now_ms += gap_ms;
+        fixture.observe(1, 14, "Staging");
+        fixture.prepared(1);
+        fixture.run(1, RunEvent::Started(STARTED));
+        fixture
+    };
+
+    let mut fixture = after_short_run(0);
+    assert_eq!(fixture.report(15), "");
+    fixture.run(1, RunEvent::Ended(exited(0)));
+    assert_eq!(fixture.report(15), "1 Finished; mark 1");
+
+    let mut fixture = after_short_run(0);
+    assert_eq!(fixture.report(15), "");
+    fixture.now_ms += 100;
+    assert_eq!(fixture.manager.wake_ms(), Some(fixture.now_ms));
+    fixture.handle(Event::Tick);
+    assert_eq!(fixture.report(15), "1 Running; ");
+
+    assert_eq!(after_short_run(1_000).report(15), "1 Running; ");
+}

@@ -42,6 +42,7 @@ use stoa_manifests::kinds::RemovedFiles;
 use self::names::{
     CLAIM, ENTERED, EXIT, KILL, PID, PLANS, PREPARED, PROBES, REMOVALS, REPORTED, SPEC,
 };
+use self::record_file::RecordSnapshot;
 use super::{remove_if_present, replace_json, sync_dir};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::edge::files::unless_corrupt;
@@ -102,14 +103,14 @@ pub(crate) struct FreezeRecord {
     pub(crate) agent: Option<(i32, u64)>,
 }
 
-/// The record directory of one run.
+/// The record directory of one run, and its slots if it is a [`Self::snapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RunDir(PathBuf);
+pub struct RunDir(PathBuf, Option<RecordSnapshot>);
 
 impl RunDir {
     /// Names a directory, which may not exist.
     pub const fn new(path: PathBuf) -> Self {
-        Self(path)
+        Self(path, None)
     }
 
     /// Returns the directory's path.

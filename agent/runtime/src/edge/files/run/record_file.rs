@@ -77,6 +77,12 @@ impl SlotRange {
         let used = self.slots(content).filter(|slot| !slot.is_empty());
         used.filter(move |slot| self.count == 1 || slot.json(name).is_some())
     }
+
+    /// Returns a record's JSON, given the range's content.
+    fn json(self, content: &[u8], name: &str) -> Option<Vec<u8>> {
+        let slot = self.find(content, name).next()?;
+        Some(slot.json(name).unwrap_or_default().to_vec())
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +101,18 @@ impl<'a> Slot<'a> {
         let rest = self.bytes.strip_prefix(name.as_bytes())?;
         let rest = rest.strip_prefix(b" ")?;
         Some(CStr::from_bytes_until_nul(rest).map_or(rest, CStr::to_bytes))
+    }
+}
+
+/// The content of a `record` file at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct RecordSnapshot(Vec<u8>);
+
+impl RecordSnapshot {
+    /// Like [`RecordFile::read`].
+    pub(super) fn read(&self, name: &str) -> Option<Vec<u8>> {
+        let range = SlotRange::for_record(name);
+        range.json(self.0.get(range.offset..)?, name)
     }
 }
 
@@ -141,8 +159,18 @@ impl RecordFile {
     pub(super) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let range = SlotRange::for_record(name);
         let content = self.locked(FlockOperation::LockShared, || self.read_range(range))?;
-        let slot = range.find(&content, name).next();
-        Ok(slot.map(|slot| slot.json(name).unwrap_or_default().to_vec()))
+        Ok(range.json(&content, name))
+    }
+
+    /// Reads all slots at once.
+    pub(super) fn snapshot(&self) -> io::Result<RecordSnapshot> {
+        let all = SlotRange {
+            offset: 0,
+            slot_bytes: CONTAINERS_BYTES,
+            count: 1,
+        };
+        let content = self.locked(FlockOperation::LockShared, || self.read_range(all))?;
+        Ok(RecordSnapshot(content))
     }
 
     /// Writes or replaces a record. Returns false if there is no slot for it.

@@ -27,6 +27,14 @@ impl RunDir {
         RecordFile::create(&self.0)?.preallocate(bytes)
     }
 
+    /// Reads the `record` file once, for a caller that needs several records. The result is only for
+    /// reading: it does not see later writes to slots, not even its own.
+    pub fn snapshot(&self) -> io::Result<Self> {
+        let file = RecordFile::open(&self.0)?;
+        let slots = file.map(|file| file.snapshot()).transpose()?;
+        Ok(Self(self.0.clone(), Some(slots.unwrap_or_default())))
+    }
+
     /// Claims the run. Returns false if it is already claimed. At most one claim succeeds.
     pub fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
         if self.has_own_file(CLAIM)? {
@@ -69,6 +77,9 @@ impl RunDir {
     }
 
     fn read_slot(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        if let Some(snapshot) = &self.1 {
+            return Ok(snapshot.read(name));
+        }
         RecordFile::open(&self.0)?.map_or(Ok(None), |file| file.read(name))
     }
 
