@@ -33,6 +33,7 @@ pub(crate) mod volume;
 pub(crate) mod disk_monitor;
 
 pub(crate) mod run_keeper;
+mod run_span;
 
 pub(crate) mod http;
 

@@ -61,6 +61,7 @@ use super::sync::{heartbeat, saved_servers, watch};
 use super::volume::known_volumes;
 use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
+use crate::edge::run_span;
 use crate::options::Options;
 use crate::task::{Event, RunNote, RunState, StatusReport, TaskManager, TaskManagerSettings};
 
@@ -285,6 +286,7 @@ impl Service {
             for note in removals.map(RunNote::FilesRemoved).chain(notes) {
                 core.handle(Event::Note(run.id.clone(), note), clock::now_ms());
             }
+            let _span = run_span::of(&core, &run.id).entered();
             effects
                 .into_iter()
                 .for_each(|effect| runner.perform(effect));

@@ -2,18 +2,40 @@
 
 use std::time::Duration;
 
-use stoa_harness::{ClusterConfig, TestCluster, host, objects};
+use stoa_harness::{ClusterConfig, TestCluster, TestResult, host, objects};
 use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{RestartPolicy, Retry};
 use stoa_manifests::lifecycle::TaskState::{Failed, Finished};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// One search finds the last attempt of a task in the logs of the server and of the agent.
+fn check_logs(cluster: &TestCluster, uid: &str) -> TestResult<()> {
+    let fields = format!("task=default/third-time uid={uid} attempt=2");
+    for (process, message) in [
+        ("s1", "task bound"),
+        ("a1", "writing the checkpoint"),
+        ("a1", "starting the supervisor"),
+        ("a1", "Ended"),
+    ] {
+        let log = std::fs::read_to_string(cluster.root().join(format!("logs/{process}.log")))?;
+        let mut lines = log.lines().filter(|line| line.contains(&fields));
+        assert!(
+            lines.any(|line| line.contains(message)),
+            "{process}: {message}"
+        );
+    }
+    Ok(())
+}
+
 #[test]
 fn failing_task_is_retried_up_to_its_limit() {
     host::run_test(async || {
-        let cluster =
-            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
+        let config = ClusterConfig::new(1, 1)
+            .resources("cpus=4;mem=4Gi")
+            .server_flags(&["--log-level=info,stoa_controllers=debug"])
+            .agent_flags(&["--log-level=info,stoa_agent=debug"]);
+        let cluster = TestCluster::start(config).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "stubborn", 1.0).await?;
         let file = cluster.root().join("ran.txt");
@@ -40,6 +62,7 @@ fn failing_task_is_retried_up_to_its_limit() {
 
         let third = objects::wait_for_state(&client, "third-time", Finished, TIMEOUT).await?;
         assert_eq!(third.status.unwrap_or_default().attempt, 2);
+        check_logs(&cluster, &third.metadata.uid.unwrap_or_default())?;
         // `stoa wait` waits for the last attempt, not for one that will be retried.
         let lines = || std::fs::read_to_string(&file).unwrap_or_default();
         let all_ran = stoa_harness::wait::until("three runs of `never`", TIMEOUT, async || {

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::LifecycleServices;
 use crate::edge::prepare::{ContainerPlanRequest, PrepareProgress, PreparedRun};
 use crate::edge::probe;
+use crate::edge::run_span::spawn_in_span;
 use crate::lifecycle::state::LifecycleState;
 use crate::probe::run_prober::DueProbe;
 
@@ -74,7 +75,7 @@ impl LifecycleJobs {
         let spec = state.spec().clone();
         let report = self.reporter(None);
         let done = self.progress.clone();
-        tokio::spawn(async move {
+        spawn_in_span(async move {
             let prepared = Box::pin(preparer.prepare(&id, &spec, &report, &stop)).await;
             let _worker_has_stopped = done.send(LifecycleJobReport::Prepared(prepared)).await;
         });

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::{Span, debug, warn};
 
 use self::start_check::StartCheck;
 use super::accounts::AccountLookups;
@@ -34,6 +34,7 @@ use crate::edge::executor::ExecutorStreams;
 use crate::edge::lifecycle::LifecycleWorkers;
 use crate::edge::prepare::{PrepareOutcome, RunPreparer};
 use crate::edge::probe::Prober;
+use crate::edge::run_span::spawn_in_span;
 use crate::edge::start_wait::{WAIT_MAX, wait_for};
 use crate::edge::volume::LazyClient;
 use crate::task::{Effect, Event, RunEvent, RunNote};
@@ -108,7 +109,7 @@ impl EffectRunner {
     /// Starts an effect and returns immediately. The resulting events arrive on the `events`
     /// channel.
     pub(crate) fn perform(&self, effect: Effect) {
-        debug!(?effect, "effect");
+        log_effect(&effect);
         if let Effect::UpdateSpec(id, spec) = effect {
             return self.workers.update(&id, spec);
         } else if let Effect::ManageContainers(id) = effect {
@@ -123,7 +124,7 @@ impl EffectRunner {
         } else if let Effect::Abort(id, ..) = &effect {
             self.preparer.fetcher.stop(id);
         }
-        tokio::spawn(async move {
+        spawn_in_span(async move {
             match effect {
                 Effect::Checkpoint(id, spec) => this.checkpoint(id, spec).await,
                 Effect::Fetch(id) => this.prepare(id, &stop).await,
@@ -169,7 +170,7 @@ impl EffectRunner {
     /// Resumes monitoring a run whose supervisor is alive.
     pub(crate) fn monitor(&self, id: RunId) {
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn_in_span(async move {
             this.track(id).await;
         });
     }
@@ -314,7 +315,7 @@ impl EffectRunner {
     /// Removes what a job that was given up will have created for a run, if it ever returns.
     fn abort_after<T: Send + 'static>(&self, job: JoinHandle<T>, id: RunId, cause: ExitCause) {
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn_in_span(async move {
             let _late = job.await;
             let abort = move |data_dir: &AgentDataDir, id: &RunId| {
                 let dir = data_dir.run(id);
@@ -406,7 +407,7 @@ impl EffectRunner {
         self.report_containers(&id).await;
         let preparer = self.preparer.clone();
         let run = id.clone();
-        let released = tokio::spawn(async move { preparer.release(&run).await });
+        let released = spawn_in_span(async move { preparer.release(&run).await });
         // After the timeout, the release continues in the background.
         let _late = timeout(RELEASE_TIMEOUT, released).await;
         let end = self.data_dir.forced_kills.correct(&id, end);
@@ -529,13 +530,32 @@ impl EffectRunner {
         F: FnOnce(&AgentDataDir) -> io::Result<T> + Send + 'static,
     {
         let data_dir = self.data_dir.clone();
-        self.slots.run(kind, move || job(&data_dir)).await
+        let span = Span::current();
+        self.slots
+            .run(kind, move || span.in_scope(|| job(&data_dir)))
+            .await
     }
 
     async fn send(&self, event: Event) {
         // The send only fails while the agent is shutting down. The next agent process reads the
         // state from disk.
         let _stopping = self.events.send(event).await;
+    }
+}
+
+/// Leaves out the spec, whose environment may hold credentials.
+fn log_effect(effect: &Effect) {
+    match effect {
+        Effect::Checkpoint(..) => debug!("writing the checkpoint"),
+        Effect::Fetch(_) => debug!("fetching files"),
+        Effect::ManageContainers(_) => debug!("preparing the containers"),
+        Effect::UpdateSpec(..) => debug!("updating the spec"),
+        Effect::Spawn(_) => debug!("starting the supervisor"),
+        Effect::Abort(_, _, cause) => debug!(?cause, "ending the run before its start"),
+        Effect::Terminate(_, kill) => debug!(?kill, "sending the stop signal"),
+        Effect::Destroy(_, reason) => debug!(?reason, "killing the processes"),
+        Effect::MarkReported(_) => debug!("the servers have the final status"),
+        Effect::Remove(_) | Effect::KeepOutput(..) => debug!("removing the files"),
     }
 }
 

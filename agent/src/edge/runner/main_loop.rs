@@ -4,9 +4,11 @@
 use stoa_runtime::ShutdownSchedule;
 use stoa_runtime::edge::kernel::clock;
 use tokio::sync::mpsc;
+use tracing::debug;
 
 use super::effects::EffectRunner;
 use super::shutdown::AgentShutdown;
+use crate::edge::run_span;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::task::{Event, StatusReport, TaskManager};
 
@@ -53,8 +55,11 @@ pub(super) async fn run_main_loop(
             () = clock::sleep_until(poll_ms) => {}
         }
         for event in burst {
+            if let Event::Run(id, event) = &event {
+                debug!(parent: &run_span::of(&core, id), ?event, "run event");
+            }
             for effect in core.handle(event, clock::now_ms()) {
-                runner.perform(effect);
+                run_span::of(&core, effect.run()).in_scope(|| runner.perform(effect));
             }
         }
         if let Some(batch) = core.take_reports(clock::now_ms()) {

@@ -11,6 +11,7 @@ use stoa_runtime::RunId;
 use tokio::sync::mpsc;
 use tracing::{debug, info};
 
+use crate::edge::run_span;
 use crate::task::{Event, ReportResponse, StatusReport};
 
 /// Maximum backoff while no server responds. The statuses of tasks that finish in the meantime are
@@ -30,8 +31,15 @@ pub(crate) async fn run(
     events: mpsc::Sender<Event>,
 ) {
     while let Some(batch) = batches.recv().await {
-        debug!(statuses = batch.len(), "reporting");
         let responses = submit_batch(&client, batch).await;
+        for (report, response) in &responses {
+            debug!(
+                parent: &run_span::named(&report.id, &report.namespace, &report.name),
+                state = ?report.state(),
+                ?response,
+                "status reported"
+            );
+        }
         if events
             .send(Event::ReportResponses(responses))
             .await

@@ -9,6 +9,7 @@ use stoa_runtime::edge::process::{Login, prepare, use_login};
 use stoa_runtime::{ExitCause, RunExit, RunId, RunSpec};
 
 use super::{BlockingJobKind, EffectRunner, standard_devices, start_failure};
+use crate::edge::run_span::spawn_in_span;
 use crate::edge::start_wait::{WAIT_MAX, wait_for};
 use crate::task::Event;
 
@@ -70,7 +71,7 @@ impl EffectRunner {
 
         let this = self.clone();
         let run = id.clone();
-        let mut job = tokio::spawn(async move {
+        let mut job = spawn_in_span(async move {
             let cgroups = this.cgroups.clone();
             let job = this.run_blocking(BlockingJobKind::Launch, move |data_dir| {
                 data_dir.verify()?;

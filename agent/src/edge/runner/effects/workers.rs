@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::{BlockingJobKind, EffectRunner, RETRY_DELAY};
 use crate::edge::lifecycle;
+use crate::edge::run_span::spawn_in_span;
 use crate::task::{Event, RunEvent, RunNote};
 
 impl EffectRunner {
@@ -15,7 +16,7 @@ impl EffectRunner {
     pub(super) fn manage_containers(&self, id: RunId) {
         let this = self.clone();
         let worker = self.workers.manage(&id);
-        tokio::spawn(async move {
+        spawn_in_span(async move {
             if let Some(cause) = worker.await {
                 this.abort_before_start(id, RunSpec::default(), cause).await;
             }
