@@ -25,8 +25,9 @@ use crate::dns::Dns;
 use crate::link::CONTAINER_INTERFACE;
 use crate::policy::PolicyTarget;
 
-/// How long a network waits for another run. With fewer starts than that, their cost is negligible.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a network waits for another run. The next binding follows the report of this run's end,
+/// which takes seconds on busy servers.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The finished runs whose networks are kept, oldest first. Locked while one expires, so that a new
 /// run does not find its address still taken.
