@@ -13,6 +13,7 @@ use stoa_registry::read::{
 use stoa_store::{KvItem, StoreView};
 
 use super::ApiEngine;
+use crate::ambient;
 use crate::call::{EngineReply, ResourceCall, STREAMED_BYTES_MIN};
 use crate::flow_control::current;
 
@@ -65,6 +66,14 @@ impl ApiEngine {
                 }
             });
         }
+        let omits_healthy = params.flag("omitHealthy");
+        if omits_healthy {
+            let namespace = call.namespace.as_deref();
+            let listed =
+                (self.health).listed_keys(scan.view(), resource, namespace, ambient::now());
+            let listed = listed.await?;
+            scan.narrow(listed);
+        }
         let mut list = loop {
             match scan.step() {
                 Some(page) => break page,
@@ -77,7 +86,7 @@ impl ApiEngine {
         list.items = self
             .convert_matching(resource, list.items, &versioned)
             .await?;
-        if !versioned.is_everything() {
+        if omits_healthy || !versioned.is_everything() {
             // The page may now be shorter than its limit, which the API allows.
             list.remaining = None;
         }

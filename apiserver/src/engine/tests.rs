@@ -85,6 +85,7 @@ mod storage_admission;
 mod stored_bytes;
 
 mod field_indexes;
+mod healthy_runs;
 
 mod transactions;
 

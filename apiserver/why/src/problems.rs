@@ -279,7 +279,6 @@ impl ProblemGroups {
 
     /// Adds a Pod that has a problem now, under the name of its topmost workload.
     pub(crate) fn add_pod(&mut self, pod: Pod) {
-        self.secret_users.add_pod(&pod);
         let is_wanted =
             self.wants("pods") || self.wants("tasks") || self.wants_owner(&pod.metadata);
         let mut health = stoa_health::of_pod(&pod, self.now);

@@ -162,6 +162,17 @@ impl<'a> PageScan<'a> {
         self.cursor.is_large()
     }
 
+    /// Returns the state that it reads.
+    #[must_use]
+    pub const fn view(&self) -> &StoreView {
+        &self.cursor.view
+    }
+
+    /// Makes it read only the objects with these keys, which are in order. Call it before the first step.
+    pub fn narrow(&mut self, keys: Vec<Bytes>) {
+        self.cursor.candidates = Some(keys.into());
+    }
+
     /// Reads one batch. Returns the page once it is complete.
     pub fn step(&mut self) -> Option<ListPage> {
         let is_complete = match self.cursor.next() {

@@ -38,7 +38,7 @@ fn put(n: u64, agent: u64) -> TxnOp<Bytes> {
     TxnOp::Put { key, value }
 }
 
-async fn write(fixture: &EngineFixture, ops: Vec<TxnOp<Bytes>>) {
+pub(super) async fn write(fixture: &EngineFixture, ops: Vec<TxnOp<Bytes>>) {
     let txn = Txn {
         request_id: 0,
         stamp_ms: 0,

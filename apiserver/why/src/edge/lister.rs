@@ -51,16 +51,15 @@ impl<'a> ScopedLister<'a> {
         })
     }
 
+    /// Visits all objects, but of Pods and Tasks only those that are not healthy and have not ended well.
     pub(super) async fn for_each<K: DeserializeOwned>(
         &mut self,
         version: &str,
         plural: &str,
         visit: impl FnMut(K),
     ) -> ReadResult<()> {
-        // A batch cluster has mostly those that have succeeded.
         let query = match plural {
-            "pods" => "?fieldSelector=status.phase!%3DSucceeded",
-            "tasks" => "?fieldSelector=status.state!%3DFinished",
+            "pods" | "tasks" => "?omitHealthy=true",
             _ => "",
         };
         self.scan((version, plural), query, usize::MAX, visit).await

@@ -8,8 +8,10 @@ use futures::{StreamExt, stream};
 use stoa_client::{ApiRequestError, FailureStatus};
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
-use stoa_manifests::kinds::API_VERSION;
+use stoa_manifests::kinds::{API_VERSION, Task};
+use stoa_manifests::lifecycle::TaskState;
 
 use super::checks::add_recovery;
 use super::checks::all_kinds::{add_all_kinds, discover};
@@ -172,12 +174,24 @@ async fn read_work(
         .for_each("batch/v1", "cronjobs", |cron_job| cron_jobs.push(cron_job))
         .await?;
     groups.add_cron_jobs(cron_jobs);
-    lister
-        .for_each("v1", "pods", |pod| groups.add_pod(pod))
-        .await?;
-    lister
-        .for_each(API_VERSION, "tasks", |task| groups.add_task(task))
-        .await?;
+
+    // What has succeeded is listed only while it is being deleted, which `add_all_kinds` judges.
+    let add_pod = |pod: Pod| {
+        let phase = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        if phase != Some("Succeeded") {
+            groups.add_pod(pod);
+        }
+    };
+    lister.for_each("v1", "pods", add_pod).await?;
+    let add_task = |task: Task| {
+        if task.status.as_ref().map(|status| status.state) != Some(TaskState::Finished) {
+            groups.add_task(task);
+        }
+    };
+    lister.for_each(API_VERSION, "tasks", add_task).await?;
     groups.add_workloads();
     Ok(groups)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::ResourceExt;
@@ -18,6 +19,16 @@ const MANAGED_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// One object that uses each Secret, by the Secret's namespace and name.
 #[derive(Debug, Default)]
 pub(crate) struct SecretUsers(BTreeMap<(String, String), ObjectName>);
+
+/// A certificate that has ended, or should have been renewed.
+#[derive(Debug)]
+pub(crate) struct EndingCertificate {
+    /// The namespace and the name of its Secret.
+    pub(crate) secret: (String, String),
+    not_after_s: i64,
+    /// The name of cert-manager's Certificate.
+    managed_by: Option<String>,
+}
 
 /// The part of a Gateway that names Secrets.
 #[derive(Default, Deserialize)]
@@ -51,8 +62,8 @@ struct SecretReference {
 }
 
 impl SecretUsers {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(crate) fn has_user(&self, certificate: &EndingCertificate) -> bool {
+        self.0.contains_key(&certificate.secret)
     }
 
     pub(crate) fn add_ingress(&mut self, ingress: &Ingress) {
@@ -80,7 +91,7 @@ impl SecretUsers {
         }
     }
 
-    pub(super) fn add_pod(&mut self, pod: &Pod) {
+    pub(crate) fn add_pod(&mut self, pod: &Pod) {
         for volume in pod
             .spec
             .iter()
@@ -105,29 +116,40 @@ impl SecretUsers {
     }
 }
 
-impl ProblemGroups {
-    /// Adds a TLS Secret. Call it after adding everything that may use it.
-    pub(crate) fn add_tls_secret(&mut self, secret: &Secret) {
-        let namespace = secret.namespace().unwrap_or_default();
-        let name = secret.name_any();
-        let Some(user) = self.secret_users.0.get(&(namespace.clone(), name.clone())) else {
-            return;
-        };
-        let pem = secret.data.as_ref().and_then(|data| data.get("tls.crt"));
-        let Some(validity) = pem.and_then(|pem| Validity::from_pem(&pem.0)) else {
-            return;
-        };
-        let now_s = self.now.as_second();
+impl EndingCertificate {
+    pub(crate) fn of(secret: &Secret, now: Timestamp) -> Option<Self> {
+        let validity = Validity::from_pem(&secret.data.as_ref()?.get("tls.crt")?.0)?;
+        let now_s = now.as_second();
         let left_s = validity.not_after_s.saturating_sub(now_s);
-        let managed_by = secret.annotations().get(MANAGED_ANNOTATION);
+        let managed_by = secret.annotations().get(MANAGED_ANNOTATION).cloned();
         // cert-manager renews in the last third, which for a short certificate is less than 30 days.
         let is_renewed_later = managed_by.is_some() && left_s > validity.lifetime_s() / 4;
         if left_s > 0 && (!validity.ends_soon(now_s) || is_renewed_later) {
-            return;
+            return None;
         }
+        Some(Self {
+            secret: (secret.namespace().unwrap_or_default(), secret.name_any()),
+            not_after_s: validity.not_after_s,
+            managed_by,
+        })
+    }
+}
+
+impl ProblemGroups {
+    /// Adds a certificate if it is in use. Call it after adding everything that may use it.
+    pub(crate) fn add_certificate(&mut self, certificate: EndingCertificate) {
+        let Some(user) = self.secret_users.0.get(&certificate.secret) else {
+            return;
+        };
+        let EndingCertificate {
+            secret: (namespace, name),
+            not_after_s,
+            managed_by,
+        } = certificate;
+        let now_s = self.now.as_second();
 
         let subject = ObjectName::new("secret", &name);
-        let end = describe_end(validity.not_after_s, now_s);
+        let end = describe_end(not_after_s, now_s);
         let line = finding!(
             CredentialEnds,
             "the certificate in {subject}, which {user} uses, {end}",
@@ -150,7 +172,7 @@ impl ProblemGroups {
                 namespace
             ),
         };
-        let reason = if left_s > 0 {
+        let reason = if not_after_s > now_s {
             "CertificateExpiring"
         } else {
             "CertificateExpired"

@@ -13,6 +13,10 @@ use crate::url::path_segment;
 /// Selects the objects that are being deleted.
 const TERMINATING_QUERY: &str = "?fieldSelector=metadata.deletionTimestamp!%3D";
 
+/// The same for Pods and Tasks, of which the server then reads only a few.
+const TERMINATING_RUNS_QUERY: &str =
+    "?fieldSelector=metadata.deletionTimestamp!%3D&omitHealthy=true";
+
 /// The `Accept` header for a [`ScannedGroupList`].
 pub(crate) const DISCOVERY_TYPE: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -135,6 +139,8 @@ impl ScannedKind {
             .any(|entry| entry.subresource == "status");
         if self.is_custom() || self.has_webhooks() || (has_status && !self.is_work()) {
             ""
+        } else if matches!(&*self.plural, "pods" | "tasks") {
+            TERMINATING_RUNS_QUERY
         } else {
             TERMINATING_QUERY
         }
