@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use stoa_manifests::codec;
 use stoa_manifests::wire::{ResourceUsageSample, UsageList};
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
@@ -118,7 +117,12 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool)
     } else {
         BTreeMap::new()
     };
-    let before = match cluster.send(CliRequest::get(&path)).await {
+    // The second sample does not wait for the first, which may wait for agents that do not respond.
+    let sample = async |delay| {
+        tokio::time::sleep(delay).await;
+        cluster.send_for::<UsageList>(CliRequest::get(&path)).await
+    };
+    let (before, now) = match tokio::try_join!(sample(Duration::ZERO), sample(SAMPLE_INTERVAL)) {
         // A tenant may see only the GPUs.
         Err(error) if error.code() == Some(403) && !free_gpus.is_empty() => {
             let mut grid = Grid::new(&["NAME", FREE_GPUS]);
@@ -127,10 +131,8 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool)
             }
             return output::line(&grid.render());
         }
-        response => decode_usage(&response.map_err(|error| cluster.to_cli_error(error))?.value)?,
+        samples => samples.map_err(|error| cluster.to_cli_error(error))?,
     };
-    tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let now = sample_usage(cluster, &path).await?;
     let mut rows = if for_agents {
         agent_rows(&before, &now)
     } else {
@@ -167,15 +169,6 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool)
         grid.add_row(cells);
     }
     output::line(&grid.render())
-}
-
-async fn sample_usage(cluster: &ClusterConnection, path: &str) -> CliResult<UsageList> {
-    decode_usage(&cluster.fetch(CliRequest::get(path)).await?)
-}
-
-fn decode_usage(value: &serde_json::Value) -> CliResult<UsageList> {
-    codec::from_value(value)
-        .map_err(|e| CliError::new("cannot decode the server's response").with_cause(e))
 }
 
 /// A table row. CPU time and I/O are per second.
@@ -220,7 +213,8 @@ fn agent_rows(before: &UsageList, now: &UsageList) -> Vec<UsageRow> {
     let known = now.agents.iter().filter(|one| one.problem.is_none());
     let rows = known.filter_map(|one| {
         let earlier = before.get(one.agent.as_str())?;
-        let elapsed_us = one.at_us.saturating_sub(earlier.at_us);
+        // An agent that responds late may take both samples at once.
+        let elapsed_us = one.at_us.saturating_sub(earlier.at_us).max(1);
         Some(UsageRow {
             names: vec![one.agent.clone()],
             rates: rates(earlier.host, one.host, elapsed_us)?,
@@ -256,7 +250,7 @@ fn task_rows(before: &UsageList, now: &UsageList, with_namespace: bool) -> Vec<U
         let names = [namespace, name, agent].into_iter();
         Some(UsageRow {
             names: names.skip(usize::from(!with_namespace)).collect(),
-            rates: rates(earlier, usage, at_us.saturating_sub(since_us))?,
+            rates: rates(earlier, usage, at_us.saturating_sub(since_us).max(1))?,
         })
     });
     rows.collect()
@@ -330,7 +324,7 @@ mod tests {
         assert_eq!(cells(task_rows(&before, &now, false)), row(&["web", "a1"]));
         let all = cells(task_rows(&before, &now, true));
         assert_eq!(all, row(&["default", "web", "a1"]));
-        assert!(agent_rows(&now, &now).is_empty(), "no time has passed");
+        assert_eq!(agent_rows(&now, &now).len(), 1, "both at once");
         assert!(agent_rows(&UsageList::default(), &now).is_empty());
     }
 

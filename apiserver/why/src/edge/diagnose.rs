@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -109,10 +110,16 @@ impl<'a> Diagnosis<'a> {
             // The rollout is done, yet the user suspects a fault. Look for what no status shows: Services
             // that cannot reach the Pods, and errors in their logs.
             if workload.phase() == WorkloadPhase::Done {
-                findings.extend(Box::pin(self.unreachable_services(&workload)).await);
-                if workload.kind != PodOwnerKind::Job && !workload.health(now).is_problem() {
-                    findings.extend(Box::pin(self.explained_errors(&workload)).await);
-                }
+                let reads_logs =
+                    workload.kind != PodOwnerKind::Job && !workload.health(now).is_problem();
+                let errors = reads_logs.then(|| Box::pin(self.explained_errors(&workload)));
+                // Each may wait for an agent that does not respond.
+                let (services, errors) = tokio::join!(
+                    Box::pin(self.unreachable_services(&workload)),
+                    OptionFuture::from(errors)
+                );
+                findings.extend(services);
+                findings.extend(errors.unwrap_or_default());
             }
             return Some(findings);
         }

@@ -91,23 +91,25 @@ impl Diagnosis<'_> {
                 !selector.is_empty() && service::selects(selector, workload.pod_labels())
             })
         });
-        let mut findings = Vec::new();
-        for service in selecting.take(CAUSES_MAX) {
-            let slices = self.slices(service).await.unwrap_or_default();
-            let (notes, _) =
-                Box::pin(self.reachability(&SampleEndpoint::of(&slices), &self.policies().await))
-                    .await;
-            let problems = notes.into_iter().filter(|note| note.problem.is_some());
-            findings.extend(problems.map(|note| {
-                finding!(
-                    ConnectionFails,
-                    "{subject}: {cause}",
-                    subject = ObjectName::new("service", &service.name_any()),
-                    cause = note.finding
-                )
-            }));
-        }
-        findings
+        let all = selecting.take(CAUSES_MAX);
+        let all = all.map(|service| self.connection_failures(service));
+        join_all(all).await.concat()
+    }
+
+    async fn connection_failures(self, service: &Service) -> Vec<Finding> {
+        let endpoints = SampleEndpoint::of(&self.slices(service).await.unwrap_or_default());
+        let policies = self.policies().await;
+        let (notes, _) = Box::pin(self.reachability(&endpoints, &policies)).await;
+        let problems = notes.into_iter().filter(|note| note.problem.is_some());
+        let findings = problems.map(|note| {
+            finding!(
+                ConnectionFails,
+                "{subject}: {cause}",
+                subject = ObjectName::new("service", &service.name_any()),
+                cause = note.finding
+            )
+        });
+        findings.collect()
     }
 
     pub(super) async fn policies(self) -> Vec<NetworkPolicy> {
