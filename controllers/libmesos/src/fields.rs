@@ -34,8 +34,8 @@ impl ProtoBuilder {
     }
 }
 
-/// Returns every value of a field, without its key and length.
-pub(crate) fn repeated(mut message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
+/// Returns every value of a field that has this type, without its key and length.
+fn values(mut message: &[u8], field: u32, kind: WireType) -> impl Iterator<Item = &[u8]> {
     let fields = std::iter::from_fn(move || {
         let (number, wire_type) = decode_key(&mut message).ok()?;
         let length = match wire_type {
@@ -44,9 +44,13 @@ pub(crate) fn repeated(mut message: &[u8], field: u32) -> impl Iterator<Item = &
             WireType::LengthDelimited => decode_varint(&mut message).ok()? as usize,
             WireType::ThirtyTwoBit | WireType::StartGroup | WireType::EndGroup => return None,
         };
-        Some((number, message.split_off(..length)?))
+        Some(((number, wire_type), message.split_off(..length)?))
     });
-    fields.filter_map(move |(number, value)| (number == field).then_some(value))
+    fields.filter_map(move |(key, value)| (key == (field, kind)).then_some(value))
+}
+
+pub(crate) fn repeated(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
+    values(message, field, WireType::LengthDelimited)
 }
 
 /// Returns the last value of a field, as protobuf parsers do.
@@ -59,9 +63,10 @@ pub(crate) fn text(message: &[u8], field: u32) -> Option<String> {
 }
 
 pub(crate) fn number(message: &[u8], field: u32) -> Option<u64> {
-    decode_varint(&mut bytes(message, field)?).ok()
+    decode_varint(&mut values(message, field, WireType::Varint).last()?).ok()
 }
 
 pub(crate) fn double(message: &[u8], field: u32) -> Option<f64> {
-    Some(f64::from_le_bytes(bytes(message, field)?.try_into().ok()?))
+    let value = values(message, field, WireType::SixtyFourBit).last()?;
+    Some(f64::from_le_bytes(value.try_into().ok()?))
 }
