@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use serde_json::Value;
+use stoa_manifests::bundle::OPERATIONS_MAX;
 use stoa_manifests::decode::{self, ManifestDocument, ManifestProblem};
 
 use crate::exit::{CliError, CliResult};
@@ -79,16 +80,22 @@ impl ManifestFlags {
     /// Loads all manifests. An unreadable file is an error, while invalid documents are reported in
     /// [`LoadedManifests`].
     pub(crate) fn load(&self, validation: FieldValidationArg) -> CliResult<LoadedManifests> {
-        if self.files.is_empty() {
-            return Err(
-                CliError::usage("no manifest specified").hint("pass -f FILE, -f DIR or -f -")
-            );
-        }
-        let mut loaded = LoadedManifests::default();
-        for (name, text) in self.read_sources()? {
-            loaded.add_source(&name, &text, validation);
-        }
-        loaded.reject_duplicates();
+        Ok(LoadedManifests::new(self.read_sources()?, validation))
+    }
+
+    /// Like [`Self::load`], but refuses more objects than one transaction can write.
+    pub(crate) fn load_for_transaction(
+        &self,
+        validation: FieldValidationArg,
+    ) -> CliResult<LoadedManifests> {
+        let sources = self.read_sources()?;
+        // Counting documents is much cheaper than parsing them, but it misses the items of lists.
+        let documents = sources
+            .iter()
+            .map(|(_, text)| decode::count_documents(text));
+        check_fits_transaction(documents.sum())?;
+        let loaded = LoadedManifests::new(sources, validation);
+        check_fits_transaction(loaded.objects.len())?;
         Ok(loaded)
     }
 
@@ -108,6 +115,11 @@ impl ManifestFlags {
     }
 
     fn read_sources(&self) -> CliResult<Vec<(String, Vec<u8>)>> {
+        if self.files.is_empty() {
+            return Err(
+                CliError::usage("no manifest specified").hint("pass -f FILE, -f DIR or -f -")
+            );
+        }
         let mut texts = Vec::new();
         for file in self.files.iter().flat_map(|file| split_file_list(file)) {
             if let Some(address) = web::as_url(&file) {
@@ -127,6 +139,16 @@ impl ManifestFlags {
         }
         Ok(texts)
     }
+}
+
+fn check_fits_transaction(objects: usize) -> CliResult {
+    if objects <= OPERATIONS_MAX {
+        return Ok(());
+    }
+    Err(CliError::new(format!(
+        "nothing was applied: a transaction may have at most {OPERATIONS_MAX} objects, but the manifests have {objects}"
+    ))
+    .hint("split them, or omit --atomic to apply them in steps"))
 }
 
 /// Splits one flag value into files. Like kubectl, accepts a comma-separated list.
@@ -192,6 +214,15 @@ pub(crate) fn require_objects(objects: &[ManifestObject]) -> CliResult {
 }
 
 impl LoadedManifests {
+    fn new(sources: Vec<(String, Vec<u8>)>, validation: FieldValidationArg) -> Self {
+        let mut loaded = Self::default();
+        for (name, text) in sources {
+            loaded.add_source(&name, &text, validation);
+        }
+        loaded.reject_duplicates();
+        loaded
+    }
+
     /// Prints the warnings and errors. Returns the number of errors in words, if there are any.
     pub(crate) fn report_problems(&self) -> Option<String> {
         output::warn(&self.warnings);
@@ -383,6 +414,23 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn too_many_documents_for_a_transaction_are_refused_unparsed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "---\n[\n".repeat(OPERATIONS_MAX + 1)).unwrap();
+        let files = ManifestFlags {
+            files: vec![file.path().to_owned()],
+            recursive: false,
+        };
+        let refused = files.load_for_transaction(FieldValidationArg::Strict);
+        assert!(
+            refused
+                .unwrap_err()
+                .text()
+                .contains("the manifests have 10001")
+        );
     }
 
     #[test]

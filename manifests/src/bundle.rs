@@ -6,6 +6,10 @@ use serde_json::Value;
 
 use crate::kinds::API_VERSION;
 
+/// Maximum number of operations in one transaction.
+#[doc(hidden)]
+pub const OPERATIONS_MAX: usize = 10_000;
+
 /// Several writes that are applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

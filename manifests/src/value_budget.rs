@@ -28,6 +28,9 @@ const STRUCT_VALUES: usize = 25;
 /// What aliases or copies may add to the smallest input.
 pub const FREE_VALUES: usize = 20_000;
 
+/// Maximum size of all data of a ConfigMap or a Secret, as in Kubernetes.
+pub const DATA_BYTES_MAX: usize = 1 << 20;
+
 /// Maximum problems that one response lists.
 pub const PROBLEMS_MAX: usize = 100;
 

@@ -15,9 +15,10 @@
     allow(dead_code, reason = "only the names of images are used there")
 )]
 
-// The client commands use the names of images, on any system.
+// The client commands use these on any system.
 pub(crate) mod digest;
 pub mod loaded;
+pub mod magic;
 pub mod name;
 
 #[cfg(target_os = "linux")]

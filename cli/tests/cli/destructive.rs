@@ -44,6 +44,7 @@ const REFUSALS: &[(&str, i32, &str)] = &[
     ("image rm a --agent a1,", 2, "cannot be empty"),
     ("image rm a -l ''", 2, "-l is empty"),
     ("image load empty -l ''", 2, "-l is empty"),
+    ("image load /dev/zero", 1, "is not a tar archive"),
     ("member remove ''", 2, "cannot be empty"),
     ("member remove s1/", 2, "slash"),
     ("cp web:a ''", 2, "cannot be empty"),

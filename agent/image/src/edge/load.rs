@@ -27,10 +27,10 @@ use super::{ImageManager, PullProgressFn};
 use crate::digest::Digest;
 use crate::error::ImageErrorKind;
 use crate::fetch::error::FetchError;
-use crate::fetch::format::StreamCompression;
 use crate::fetch::progress::{FetchProgress, FetchStage};
 use crate::image_store::ImageNameRecord;
 use crate::loaded::{ArchiveListing, LoadOrigin, LoadedImage, assign_names, full_name};
+use crate::magic::StreamCompression;
 use crate::manifest::Platform;
 
 /// Buffer size for decompressing an archive.

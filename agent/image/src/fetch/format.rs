@@ -1,5 +1,7 @@
 //! Archive formats, detected by file extension as in Mesos.
 
+use crate::magic::StreamCompression;
+
 /// How to extract a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ArchiveFormat {
@@ -9,35 +11,6 @@ pub(crate) enum ArchiveFormat {
     Zip,
     /// A single gzip-compressed file.
     Gzip,
-}
-
-/// The compression of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StreamCompression {
-    /// Uncompressed.
-    Plain,
-    /// gzip.
-    Gzip,
-    /// bzip2.
-    Bzip2,
-    /// xz.
-    Xz,
-    /// Zstandard.
-    Zstd,
-}
-
-impl StreamCompression {
-    /// Detects the compression from a stream's magic bytes.
-    pub(crate) fn detect(start: &[u8]) -> Self {
-        match start {
-            [0x1f, 0x8b, ..] => Self::Gzip,
-            // The second pattern matches a Zstandard skippable frame.
-            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
-            [b'B', b'Z', b'h', ..] => Self::Bzip2,
-            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Self::Xz,
-            _ => Self::Plain,
-        }
-    }
 }
 
 /// File extensions, longer ones first because `.tar.gz` also ends with `.gz`.
@@ -66,19 +39,6 @@ impl ArchiveFormat {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn compression_is_detected_from_magic_bytes() {
-        let table: [(&[u8], StreamCompression); 4] = [
-            (&[0x1f, 0x8b, 8, 0], StreamCompression::Gzip),
-            (&[0x28, 0xb5, 0x2f, 0xfd], StreamCompression::Zstd),
-            (b"etc/", StreamCompression::Plain),
-            (b"", StreamCompression::Plain),
-        ];
-        for (start, expected) in table {
-            assert_eq!(StreamCompression::detect(start), expected, "{start:?}");
-        }
-    }
 
     #[test]
     fn formats_are_detected_from_the_file_name() {

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use stoa_manifests::names;
 use stoa_manifests::schema::FieldErrorReason;
 use stoa_manifests::validate::base64 as rules;
+use stoa_manifests::value_budget::DATA_BYTES_MAX;
 use stoa_objects::registry::ResourceDescriptor;
 use stoa_objects::status::{StatusCause, StatusError};
 
@@ -31,9 +32,6 @@ pub(super) const SECRET: ResourceStrategy = ResourceStrategy {
     is_confidential: true,
     ..ResourceStrategy::new(id_of::<Secret>())
 };
-
-/// Size of all data together, as in Kubernetes.
-const DATA_BYTES_MAX: usize = 1 << 20;
 
 /// Go ignores the unused bits of the last character, so they may be anything.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(

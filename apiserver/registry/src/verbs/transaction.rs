@@ -23,8 +23,7 @@ use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 
-/// Maximum number of operations in one transaction.
-pub const OPERATIONS_MAX: usize = 10_000;
+pub use stoa_manifests::bundle::OPERATIONS_MAX;
 
 /// What each operation adds to the budget of the stored objects: an ordinary Task with its status
 /// and managedFields.

@@ -1,6 +1,8 @@
 //! The manifests of `stoa create configmap` and `stoa create secret`. No error shows a value.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +17,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use serde_json::{Value, json};
 use stoa_manifests::names;
+use stoa_manifests::text::decode_credentials;
+use stoa_manifests::value_budget::DATA_BYTES_MAX;
 
 use super::env_file;
 use crate::command::write::key_value;
@@ -114,8 +118,9 @@ impl DataFlags {
             let (key, value) = pair.map_err(|e| CliError::usage(format!("--from-literal: {e}")))?;
             all.push((key, value.into_bytes()));
         }
+        let mut files = DataFileReader::default();
         for source in &self.from_file {
-            all.extend(file_entries(source)?);
+            all.extend(file_entries(source, &mut files)?);
         }
         for file in &self.from_env_file {
             all.extend(env_file_entries(file)?);
@@ -135,13 +140,13 @@ impl DataFlags {
     }
 }
 
-fn file_entries(source: &str) -> CliResult<Vec<DataEntry>> {
+fn file_entries(source: &str, reader: &mut DataFileReader) -> CliResult<Vec<DataEntry>> {
     if let Some((key, path)) = source.split_once('=') {
-        return Ok(vec![(key.to_owned(), read(Path::new(path))?)]);
+        return Ok(vec![(key.to_owned(), reader.read(Path::new(path))?)]);
     }
-    let entry = |path: &Path| {
+    let mut entry = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        Ok((name.into_owned(), read(path)?))
+        Ok((name.into_owned(), reader.read(path)?))
     };
     let path = Path::new(source);
     if !path.is_dir() {
@@ -157,7 +162,8 @@ fn file_entries(source: &str) -> CliResult<Vec<DataEntry>> {
 
 fn env_file_entries(file: &Path) -> CliResult<Vec<DataEntry>> {
     let variable = |key: &str| std::env::var_os(key).map(OsStringExt::into_vec);
-    env_file::parse(&read(file)?, variable).map_err(|problems| {
+    let bytes = DataFileReader::default().read(file)?;
+    env_file::parse(&bytes, variable).map_err(|problems| {
         let file = file.display();
         let lines = problems.iter().take(ENV_PROBLEMS_MAX);
         let lines = lines.map(|(number, problem)| format!("{file}, line {number}: {problem}"));
@@ -165,8 +171,29 @@ fn env_file_entries(file: &Path) -> CliResult<Vec<DataEntry>> {
     })
 }
 
-fn read(file: &Path) -> CliResult<Vec<u8>> {
-    std::fs::read(file).map_err(|e| unreadable(file).with_cause(e))
+/// Reads the files of one object, and stops as soon as they exceed what it can hold.
+#[derive(Default)]
+struct DataFileReader {
+    total_bytes: usize,
+}
+
+impl DataFileReader {
+    fn read(&mut self, path: &Path) -> CliResult<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(DATA_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+            .map_err(|error| unreadable(path).with_cause(error))?;
+        self.total_bytes += bytes.len();
+        if self.total_bytes > DATA_BYTES_MAX {
+            let limit = DATA_BYTES_MAX >> 20;
+            let message = format!(
+                "{} is too large: a ConfigMap or Secret holds at most {limit} MiB in all",
+                path.display()
+            );
+            return Err(CliError::new(message).hint("put large files into a volume or an image"));
+        }
+        Ok(bytes)
+    }
 }
 
 fn unreadable(path: &Path) -> CliError {
@@ -178,8 +205,9 @@ impl SecretCommand {
         let (entries, name, type_) = match self {
             Self::Generic { data, type_ } => (data.entries()?, data.name, type_),
             Self::Tls { name, cert, key } => {
-                let cert = read(&cert)?;
-                let key = read(&key)?;
+                let mut files = DataFileReader::default();
+                let cert = files.read(&cert)?;
+                let key = files.read(&key)?;
                 check_key_pair(&cert, &key).map_err(CliError::new)?;
                 let entries = [("tls.crt".to_owned(), cert), ("tls.key".to_owned(), key)];
                 (entries.into(), name, Some("kubernetes.io/tls".to_owned()))
@@ -205,10 +233,11 @@ impl SecretCommand {
 }
 
 fn check_key_pair(cert: &[u8], key: &[u8]) -> Result<(), &'static str> {
-    let cert =
-        CertificateDer::from_pem_slice(cert).or(Err("--cert contains no PEM certificate"))?;
-    let key = PrivateKeyDer::from_pem_slice(key).or(Err("--key contains no PEM private key"))?;
-    // A key of a type that ring lacks may still suit the program that reads the Secret.
+    let cert = CertificateDer::from_pem_slice(decode_credentials(cert).as_bytes())
+        .or(Err("--cert contains no PEM certificate"))?;
+    let key = PrivateKeyDer::from_pem_slice(decode_credentials(key).as_bytes())
+        .or(Err("--key contains no PEM private key"))?;
+    // A key of a type that aws-lc-rs lacks may still suit the program that reads the Secret.
     match CertifiedKey::from_der(
         vec![cert],
         key,
@@ -230,5 +259,26 @@ impl RegistryLoginFlags {
         }
         let config = json!({"auths": {&self.docker_server: login}});
         config.to_string().into_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_only_up_to_the_limit_of_an_object() {
+        let refusal = |source: &str| {
+            let entries = file_entries(source, &mut DataFileReader::default());
+            entries.err().map(|error| error.text())
+        };
+        assert!(refusal("/dev/zero").unwrap().contains("at most 1 MiB"));
+
+        let dir = tempfile::tempdir().unwrap();
+        let source = dir.path().to_str().unwrap();
+        std::fs::write(dir.path().join("a"), vec![0; DATA_BYTES_MAX]).unwrap();
+        assert_eq!(refusal(source), None);
+        std::fs::write(dir.path().join("b"), "1").unwrap();
+        assert!(refusal(source).is_some());
     }
 }

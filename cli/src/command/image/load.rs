@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io::IsTerminal;
+use std::io::{Cursor, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use futures::future::{OptionFuture, join, join_all};
 use stoa_client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use stoa_client::edge::socket::{self, WebSocketWriter};
 use stoa_image::loaded::full_name as full_image_name;
+use stoa_image::magic::may_be_archive;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -65,7 +66,7 @@ impl ArchiveFlags {
             );
         }
         if is_stdin {
-            let reader = Box::new(tokio::io::stdin());
+            let reader = checked_archive(tokio::io::stdin(), "standard input").await?;
             let size = None;
             return Ok(ArchiveInput { reader, size, name });
         }
@@ -83,10 +84,33 @@ impl ArchiveFlags {
                 .with_cause("it is a directory")
                 .hint(hint));
         }
-        let reader = Box::new(opened);
+        let reader = checked_archive(opened, &file.display().to_string()).await?;
         let size = found.is_file().then_some(found.len());
         Ok(ArchiveInput { reader, size, name })
     }
+}
+
+/// Returns the whole input, unless its start shows that it is no archive.
+async fn checked_archive(
+    mut input: impl AsyncRead + Unpin + 'static,
+    place: &str,
+) -> CliResult<Box<dyn AsyncRead + Unpin>> {
+    let mut start = Vec::new();
+    let read = (&mut input)
+        .take(CHUNK_BYTES as u64)
+        .read_to_end(&mut start)
+        .await;
+    read.map_err(|error| CliError::new(format!("cannot read {place}")).with_cause(error))?;
+    if !may_be_archive(&start) {
+        let problem = if start.is_empty() {
+            "empty"
+        } else {
+            "not a tar archive"
+        };
+        return Err(CliError::new(format!("{place} is {problem}"))
+            .hint("pass the output of `docker save` or `podman save`, or an OCI archive"));
+    }
+    Ok(Box::new(AsyncReadExt::chain(Cursor::new(start), input)))
 }
 
 pub(super) async fn run(mut input: ArchiveInput, targets: &ImageTargets) -> CliResult {

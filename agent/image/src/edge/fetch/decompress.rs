@@ -10,7 +10,7 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use xz4rust::{XzDecoder, XzNextBlockResult};
 
-use crate::fetch::format::StreamCompression;
+use crate::magic::StreamCompression;
 
 /// Maximum size of the decompression window, in bytes. It is twice the window of `xz -9`.
 const WINDOW_MAX: u32 = 128 << 20;

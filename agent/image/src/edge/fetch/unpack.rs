@@ -18,8 +18,9 @@ use super::decompress::decompressed;
 use super::disk_budget::DiskBudget;
 use super::sandbox::Sandbox;
 use crate::fetch::error::FetchError;
-use crate::fetch::format::{ArchiveFormat, StreamCompression};
+use crate::fetch::format::ArchiveFormat;
 use crate::fetch::sandbox_path::SandboxPath;
+use crate::magic::StreamCompression;
 
 /// The destination and limits of one extraction.
 pub(crate) struct Extractor<'a> {
