@@ -1,9 +1,5 @@
 //! Decodes YAML and JSON manifests, reporting every problem with its document, line and field path.
 //!
-//! All conversion from bytes to text happens here: [`decode`] for manifests, [`parse_value`] for a
-//! single document such as a request body or a patch, [`to_text`] for other text, and [`to_utf8`]
-//! for callers with their own parser.
-//!
 //! A file is first split at its `---` lines, which YAML allows nowhere else in column 0, and each
 //! document is parsed separately. An invalid document therefore hides neither valid ones nor other
 //! errors.
@@ -11,37 +7,40 @@
 mod booleans;
 mod budget;
 mod check;
-mod emit;
-mod encoding;
-mod frame;
 mod hint;
-mod node;
-mod scalar;
+mod plain_scalars;
+mod source;
 mod split;
 mod string_maps;
-mod tree;
+mod yaml;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::Value;
+use serde_saphyr::budget::BudgetBreach;
+use serde_saphyr::path_map::PathMap;
 
 pub use budget::{decode_within, parse_within};
 pub use check::{check, closest_name};
-pub use emit::to_yaml;
-pub use encoding::to_utf8;
+pub use source::ManifestSource;
+pub use yaml::{STACK_BYTES_MIN, to_yaml};
 
-use crate::value_budget::ValueBudget;
-use node::{YamlNode, YamlNodeKind};
-use scalar::PlainScalars;
-use tree::YamlDiagnostic;
+use crate::text;
+use crate::value_budget::{MAP_VALUES, ValueBudget};
+use split::RawYamlDocument;
+use yaml::PlainScalars;
 
 /// Maximum document size. Servers accept only far smaller objects; this limit bounds the parsing
 /// work.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum nodes that alias expansion may add to all documents of a file.
+/// Maximum values by which aliases may make a user's file larger than any other of its length.
 const FILE_EXPANSION_MAX: usize = 1_000_000;
+
+/// No valid `apiVersion` or `kind` is longer.
+const TYPE_BYTES_MAX: usize = 317;
 
 /// The result of decoding a file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -61,8 +60,8 @@ pub struct ManifestDocument {
     pub line: usize,
     /// The object.
     pub object: Value,
-    /// Line of each field by its path, e.g. `spec.tasks[0].name`.
-    pub lines: BTreeMap<String, usize>,
+    /// Where its fields are written.
+    pub source: ManifestSource,
 }
 
 /// An error or warning in a document.
@@ -86,16 +85,7 @@ impl ManifestDocument {
     /// Returns the line of a field, or of its closest ancestor that is present.
     #[must_use]
     pub fn line_of(&self, path: &str) -> usize {
-        let mut path = path;
-        loop {
-            if let Some(line) = self.lines.get(path) {
-                return *line;
-            }
-            let Some(end) = path.rfind(['.', '[']) else {
-                return self.line;
-            };
-            path = &path[..end];
-        }
+        self.source.line_of(path).unwrap_or(self.line)
     }
 
     fn str_at(&self, path: &[&str]) -> &str {
@@ -137,46 +127,52 @@ impl fmt::Display for ManifestProblem {
 
 impl std::error::Error for ManifestProblem {}
 
+impl From<ManifestProblem> for DecodedManifests {
+    fn from(problem: ManifestProblem) -> Self {
+        Self {
+            documents: Vec::new(),
+            problems: vec![problem],
+        }
+    }
+}
+
 /// Reads a file of YAML or JSON documents.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> DecodedManifests {
+    let text = match to_text(bytes) {
+        Ok(text) => text,
+        Err(problem) => return problem.into(),
+    };
     let mut decoded = DecodedManifests::default();
-    let mut expanded = 0;
-    for part in split::split(&encoding::normalize(bytes), usize::MAX) {
-        if expanded > FILE_EXPANSION_MAX {
-            decoded.problems.push(part.problem(YamlDiagnostic {
-                line: part.line,
-                message: format!(
-                    "aliases have added more than {FILE_EXPANSION_MAX} values; split the file here"
-                ),
-                ..YamlDiagnostic::default()
-            }));
+    let mut budget = file_budget(bytes);
+    for part in split::split(&text, usize::MAX) {
+        decoded.add_raw_document(&part, &mut budget);
+        if budget.is_exceeded() {
             break;
         }
-        expanded += decoded.add_raw_document(&part, &mut ValueBudget::default());
     }
     decoded.reject_duplicates();
     decoded.problems.sort();
     decoded
 }
 
+/// Counts the documents of a file without parsing them. A list counts as one.
+#[must_use]
+pub fn count_documents(bytes: &[u8]) -> usize {
+    text::decode_lines(bytes).map_or(0, |text| split::split(&text, usize::MAX).len())
+}
+
 /// Reads the documents of a file, whatever their shape, with the scalars of [`parse_verbatim`]. Omits
 /// those with a syntax error, which [`decode`] reports.
 #[must_use]
 pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
-    let mut documents = Vec::new();
-    for part in split::split(&encoding::normalize(bytes), usize::MAX) {
-        let read = tree::parse(
-            &part,
-            true,
-            PlainScalars::Verbatim,
-            &mut ValueBudget::default(),
-        );
-        if read.diagnostics.iter().all(|diagnostic| diagnostic.warning) {
-            documents.extend(read.roots.iter().map(|root| document(&part, root)));
-        }
-    }
-    documents
+    let text = text::decode_lines(bytes).unwrap_or_default();
+    let mut budget = file_budget(bytes);
+    split::split(&text, usize::MAX)
+        .iter()
+        .filter_map(|part| part.parse(PlainScalars::Verbatim, &mut budget).ok())
+        .map(|(document, _warnings)| document)
+        .collect()
 }
 
 /// Parses one YAML or JSON document of any shape. A document with only comments is null. Errors
@@ -185,7 +181,7 @@ pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
 /// # Errors
 /// Returns the first error, or the line at which a second document starts.
 pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
-    parse_single(bytes, PlainScalars::Resolved, &mut ValueBudget::default())
+    parse_single(bytes, PlainScalars::Resolved, &mut file_budget(bytes))
 }
 
 /// Like [`parse_value`], but every scalar other than null, `true` and `false` is the string that was
@@ -194,7 +190,7 @@ pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
 /// # Errors
 /// As for [`parse_value`].
 pub fn parse_verbatim(bytes: &[u8]) -> Result<Value, ManifestProblem> {
-    parse_single(bytes, PlainScalars::Verbatim, &mut ValueBudget::default())
+    parse_single(bytes, PlainScalars::Verbatim, &mut file_budget(bytes))
 }
 
 fn parse_single(
@@ -202,109 +198,126 @@ fn parse_single(
     scalars: PlainScalars,
     budget: &mut ValueBudget,
 ) -> Result<Value, ManifestProblem> {
-    let text = encoding::normalize(bytes);
-    let parts = split::split(&text, 2);
-    if let Some(second) = parts.get(1) {
-        let message = "a second document starts here, but only one is expected".to_owned();
-        return Err(second.problem(YamlDiagnostic {
-            line: second.line,
-            message,
-            ..YamlDiagnostic::default()
-        }));
-    }
-    let Some(part) = parts.first() else {
-        return Ok(Value::Null);
-    };
-    let read = tree::parse(part, true, scalars, budget);
-    match read
-        .diagnostics
-        .into_iter()
-        .find(|diagnostic| !diagnostic.warning)
-    {
-        Some(diagnostic) => Err(part.problem(diagnostic)),
-        None => Ok(read.roots.first().map_or(Value::Null, YamlNode::to_value)),
+    match &split::split(&to_text(bytes)?, 2)[..] {
+        [] => Ok(Value::Null),
+        [only] => Ok(only.parse(scalars, budget)?.0.object),
+        [_, second, ..] => {
+            let message = "a second document starts here, but only one is expected";
+            Err(second.problem(second.line, message.to_owned()))
+        }
     }
 }
 
-/// Decodes bytes to text with `\n` line endings, for callers with their own syntax.
-///
-/// # Errors
-/// The bytes are not valid text. The error says where and why.
-pub fn to_text(bytes: &[u8]) -> Result<String, ManifestProblem> {
-    let bytes = encoding::normalize(bytes);
-    let text = hint::validate_text(&bytes).map(str::to_owned);
-    text.map_err(|cause| ManifestProblem {
-        document: 1,
-        line: cause.line,
-        message: cause.message,
-        ..ManifestProblem::default()
+fn file_budget(bytes: &[u8]) -> ValueBudget {
+    ValueBudget::new(FILE_EXPANSION_MAX + MAP_VALUES * bytes.len())
+}
+
+fn to_text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestProblem> {
+    text::decode_lines(bytes).map_err(|error| {
+        let replaced = String::from_utf8_lossy(bytes);
+        let up_to_error: String = replaced.split_inclusive('\n').take(error.line).collect();
+        ManifestProblem {
+            document: split::split(&up_to_error, usize::MAX).len().max(1),
+            line: error.line,
+            message: format!("column {} has {}", error.column, error.problem),
+            ..ManifestProblem::default()
+        }
     })
 }
 
-impl split::RawYamlDocument<'_> {
-    fn problem(&self, diagnostic: YamlDiagnostic) -> ManifestProblem {
+impl RawYamlDocument<'_> {
+    /// Returns the document and its warnings, or its first error.
+    fn parse(
+        &self,
+        scalars: PlainScalars,
+        budget: &mut ValueBudget,
+    ) -> Result<(ManifestDocument, Vec<ManifestProblem>), ManifestProblem> {
+        let (mut object, locations) = self.read(scalars, budget)?;
+        let source = ManifestSource::new(self.text, self.line, locations);
+        let line = self.value_line();
+        let warnings = plain_scalars::correct(&mut object, &source, scalars)
+            .into_iter()
+            .map(|warning| ManifestProblem {
+                path: warning.path,
+                warning: true,
+                ..self.problem(warning.line.unwrap_or(line), warning.message)
+            });
+        let document = ManifestDocument {
+            index: self.index,
+            line,
+            object,
+            source,
+        };
+        Ok((document, warnings.collect()))
+    }
+
+    fn read(
+        &self,
+        scalars: PlainScalars,
+        budget: &mut ValueBudget,
+    ) -> Result<(Value, Option<PathMap>), ManifestProblem> {
+        if self.text.len() > DOCUMENT_BYTES_MAX {
+            let max = DOCUMENT_BYTES_MAX >> 20;
+            return Err(self.problem(self.line, format!("is larger than the limit of {max} MiB")));
+        }
+        yaml::read(self.text, scalars, budget).map_err(|error| {
+            // The library's other limits follow from the budget.
+            let breach = error.cause.budget_breach();
+            let is_spent = !matches!(breach, None | Some(BudgetBreach::Depth { .. }));
+            if let Err(excess) = budget.charge(if is_spent { usize::MAX } else { 0 }) {
+                let message = format!("with its aliases expanded, the file {excess}");
+                return self.problem(self.line, message);
+            }
+            let hint = hint::explain(self.text, *error);
+            ManifestProblem {
+                path: hint.path,
+                ..self.problem(self.line + hint.line.saturating_sub(1), hint.message)
+            }
+        })
+    }
+
+    fn problem(&self, line: usize, message: String) -> ManifestProblem {
         ManifestProblem {
             document: self.index,
-            line: diagnostic.line,
-            path: diagnostic.path,
-            message: diagnostic.message,
-            warning: diagnostic.warning,
-            is_unknown_field: false,
+            line,
+            message,
+            ..ManifestProblem::default()
         }
     }
 }
 
 impl DecodedManifests {
-    /// Returns the number of nodes that aliases added.
-    fn add_raw_document(
-        &mut self,
-        part: &split::RawYamlDocument<'_>,
-        budget: &mut ValueBudget,
-    ) -> usize {
-        // The kind of an unparsable document is unknown, so redact values if it mentions a Secret
-        // anywhere.
-        let redact = part.text.windows(5).any(|word| word == b"ecret");
-        let read = tree::parse(part, redact, PlainScalars::Resolved, budget);
-        let bad = read
-            .diagnostics
-            .iter()
-            .any(|diagnostic| !diagnostic.warning);
-        let problems = read
-            .diagnostics
-            .into_iter()
-            .map(|diagnostic| part.problem(diagnostic));
-        self.problems.extend(problems);
-        if !bad {
-            for root in &read.roots {
-                self.expand_lists(part, root, None);
+    fn add_raw_document(&mut self, part: &RawYamlDocument<'_>, budget: &mut ValueBudget) {
+        match part.parse(PlainScalars::Resolved, budget) {
+            Ok((document, warnings)) => {
+                self.problems.extend(warnings);
+                self.expand_lists(document, &Value::Null);
             }
+            Err(problem) => self.problems.push(problem),
         }
-        read.expanded
     }
 
     /// Expands a list into its items. As in the API, items of a typed list (`TaskList`) may omit
-    /// their type.
-    fn expand_lists(
-        &mut self,
-        part: &split::RawYamlDocument<'_>,
-        root: &YamlNode,
-        list: Option<&Value>,
-    ) {
-        if let YamlNodeKind::Scalar(Value::Null) = root.kind {
+    /// their type. `list` is the rest of the list that has this document as an item, or null.
+    fn expand_lists(&mut self, mut document: ManifestDocument, list: &Value) {
+        if document.object.is_null() {
             return;
         }
-        if let Some(items) = items(root) {
-            let types = root.type_fields();
-            for item in items {
-                self.expand_lists(part, item, Some(&types));
-            }
-            return;
-        }
-        let mut document = document(part, root);
-        if let Some(list) = list {
+        let Some(items) = take_items(&mut document) else {
             inherit_type(&mut document.object, list);
+            self.add_document(document);
+            return;
+        };
+        for (position, object) in items.into_iter().enumerate() {
+            let source = document.source.item(position);
+            let item = ManifestDocument {
+                index: document.index,
+                line: source.line().unwrap_or(document.line),
+                object,
+                source,
+            };
+            self.expand_lists(item, &document.object);
         }
-        self.add_document(document);
     }
 
     /// Keeps a document that has an apiVersion, a kind and a name, and reports any other.
@@ -357,27 +370,29 @@ impl DecodedManifests {
     }
 }
 
-/// Returns the items of a list. Lists have no name, which distinguishes them from objects whose
+/// Takes the items out of a list. Lists have no name, which distinguishes them from objects whose
 /// kind ends in `List`.
-fn items(root: &YamlNode) -> Option<&[YamlNode]> {
-    let is_named =
-        |it: &YamlNode| !it.text("name").is_empty() || !it.text("generateName").is_empty();
-    let is_list =
-        root.text("kind").ends_with("List") && !root.field("metadata").is_some_and(is_named);
-    match root.field("items").map(|items| &items.kind) {
-        Some(YamlNodeKind::Seq(items)) if is_list => Some(items),
+fn take_items(document: &mut ManifestDocument) -> Option<Vec<Value>> {
+    if !document.str_at(&["kind"]).ends_with("List") || document.is_named() {
+        return None;
+    }
+    match document.object.get_mut("items")? {
+        Value::Array(items) => Some(std::mem::take(items)),
         // Go writes an empty list as null.
-        Some(YamlNodeKind::Scalar(Value::Null)) if is_list => Some(&[]),
-        Some(YamlNodeKind::Seq(_) | YamlNodeKind::Map(_) | YamlNodeKind::Scalar(_)) | None => None,
+        Value::Null => Some(Vec::new()),
+        Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => None,
     }
 }
 
 /// Fills in an item's missing kind and apiVersion from its typed list. A plain `List` provides
 /// neither.
 fn inherit_type(item: &mut Value, list: &Value) {
-    let kind = list["kind"]
-        .as_str()
-        .and_then(|kind| kind.strip_suffix("List"));
+    let copied = |field: &str| {
+        list[field]
+            .as_str()
+            .filter(|text| text.len() <= TYPE_BYTES_MAX)
+    };
+    let kind = copied("kind").and_then(|kind| kind.strip_suffix("List"));
     let Some(kind) = kind.filter(|kind| !kind.is_empty()) else {
         return;
     };
@@ -386,7 +401,7 @@ fn inherit_type(item: &mut Value, list: &Value) {
     };
     for (field, value) in [
         ("kind", Value::from(kind)),
-        ("apiVersion", list["apiVersion"].clone()),
+        ("apiVersion", Value::from(copied("apiVersion"))),
     ] {
         let slot = fields.entry(field).or_insert(Value::Null);
         if slot.is_null() {
@@ -412,17 +427,6 @@ fn identity(document: &ManifestDocument) -> [String; 4] {
         document.str_at(&["metadata", "name"]),
     ]
     .map(str::to_owned)
-}
-
-fn document(part: &split::RawYamlDocument<'_>, root: &YamlNode) -> ManifestDocument {
-    let mut lines = BTreeMap::new();
-    root.record_lines("", &mut lines);
-    ManifestDocument {
-        index: part.index,
-        line: root.line,
-        object: root.to_value(),
-        lines,
-    }
 }
 
 #[cfg(test)]

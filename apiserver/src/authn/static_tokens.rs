@@ -40,12 +40,12 @@ pub(crate) enum TokenFileError {
 }
 
 impl StaticTokens {
-    /// Parses a file in UTF-8, UTF-16 or UTF-32.
+    /// Parses a file in UTF-8 or UTF-16.
     ///
     /// # Errors
     /// The first malformed line.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, TokenFileError> {
-        let text = stoa_manifests::decode::to_text(bytes);
+        let text = stoa_manifests::text::decode_lines(bytes);
         Self::parse(&text.map_err(|problem| TokenFileError::Encoding(problem.line))?)
     }
 
@@ -56,8 +56,7 @@ impl StaticTokens {
     pub(crate) fn parse(text: &str) -> Result<Self, TokenFileError> {
         let mut table = Self::default();
         for (n, line) in (1..).zip(text.lines()) {
-            // Concatenated files have a byte order mark on a later line.
-            let line = line.trim_start_matches('\u{feff}').trim();
+            let line = line.trim();
             // No token contains a space. One may start with `#`, as for kube-apiserver.
             if line.starts_with("# ") {
                 continue;
@@ -78,8 +77,7 @@ impl StaticTokens {
     /// Keeps the tokens whose lines a malformed file still has. It adds none, because a line may be cut
     /// short, or have its columns in another order.
     pub(crate) fn retain_listed(&mut self, bytes: &[u8]) {
-        let text = stoa_manifests::decode::to_utf8(bytes);
-        let text = String::from_utf8_lossy(&text);
+        let text = stoa_manifests::text::decode_credentials(bytes);
         let valid = text.lines().filter_map(|line| Self::parse(line).ok());
         let listed: HashMap<_, _> = valid.flat_map(|table| table.lines).collect();
         self.lines
@@ -225,7 +223,8 @@ mod tests {
             "token,user,uid,groups\nt1,zoë,1\n,,,\nt2,bob,2",
             "\"Token\", User name, UID\nt1,zoë,1\n# t3,eve,3\nt2,bob,2",
         ] {
-            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
+            let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             for bytes in [text.as_bytes(), &utf16] {
                 assert_eq!(StaticTokens::from_bytes(bytes).unwrap(), expected, "{text}");
             }

@@ -70,10 +70,8 @@ impl BackupKey {
 
     pub(crate) fn read(path: &Path) -> Result<Self, SnapshotError> {
         let bytes = std::fs::read(path).map_err(SnapshotError::io(path))?;
-        Self::parse(&String::from_utf8_lossy(&stoa_manifests::decode::to_utf8(
-            &bytes,
-        )))
-        .ok_or_else(|| SnapshotError::NotAKey(path.to_owned()))
+        Self::parse(&stoa_manifests::text::decode_credentials(&bytes))
+            .ok_or_else(|| SnapshotError::NotAKey(path.to_owned()))
     }
 
     /// Writes the server's key file. Other content is kept beside it, as older snapshots need it.

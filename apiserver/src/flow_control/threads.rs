@@ -15,6 +15,7 @@ impl LongPollThreads {
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(threads)
             .thread_name("stoa-request")
+            .thread_stack_size(stoa_manifests::decode::STACK_BYTES_MIN)
             .build();
         Self(Some(
             runtime.expect("a runtime without I/O needs no resources"),

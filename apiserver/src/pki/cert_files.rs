@@ -129,9 +129,7 @@ fn load(paths: &CertPaths) -> Result<Arc<CertifiedKey>, String> {
 fn read_text(path: &Path) -> Result<String, String> {
     let bytes =
         fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let text = String::from_utf8_lossy(&bytes);
-    // `cat` joins files that each begin with a byte order mark, or lack the last line ending.
-    Ok(text
-        .replace('\u{feff}', "")
-        .replace("----------BEGIN", "-----\n-----BEGIN"))
+    let text = stoa_manifests::text::decode_credentials(&bytes);
+    // `cat` joins files that lack the last line ending.
+    Ok(text.replace("-----BEGIN", "\n-----BEGIN"))
 }

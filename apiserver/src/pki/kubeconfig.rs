@@ -98,9 +98,7 @@ pub fn with_servers(text: &str, servers: &[String]) -> Option<String> {
     if after == before {
         return None;
     }
-    // Users extract single values with grep, so each stays on one line, however long.
-    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-    serde_saphyr::to_string_with_options(&after, options).ok()
+    Some(stoa_manifests::decode::to_yaml(&after))
 }
 
 #[cfg(test)]

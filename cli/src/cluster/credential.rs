@@ -80,7 +80,11 @@ fn token(user: &AuthInfo) -> Option<String> {
     }
     // A pipe could be read only once.
     let file = Path::new(user.token_file.as_ref()?);
-    file.is_file().then(|| std::fs::read_to_string(file).ok())?
+    if !file.is_file() {
+        return None;
+    }
+    let bytes = std::fs::read(file).ok()?;
+    Some(stoa_manifests::text::decode(&bytes).ok()?.into_owned())
 }
 
 fn token_dates(token: &str) -> Option<TokenDates> {

@@ -9,7 +9,6 @@ pub(super) mod variables;
 use std::io::Read;
 use std::path::Path;
 
-use stoa_manifests::decode::to_utf8;
 use stoa_manifests::kinds::submission::Script;
 
 pub(super) use self::allocation::{Allocation, AllocationFlags};
@@ -53,7 +52,7 @@ impl JobScript {
         bytes: &[u8],
         variable: impl Fn(&str) -> Option<String>,
     ) -> CliResult<Self> {
-        let text = decode(bytes).map_err(CliError::usage)?;
+        let text = decode(bytes)?;
         let mut lines = SbatchLines::parse(&text)?;
         lines.add_variables(variable)?;
         let appends = |mode: &str| match mode.chars().next()?.to_ascii_lowercase() {
@@ -86,15 +85,17 @@ impl JobScript {
 }
 
 /// Returns the text without a BOM, and with Unix line endings.
-fn decode(bytes: &[u8]) -> Result<String, &'static str> {
+fn decode(bytes: &[u8]) -> CliResult<String> {
     if bytes.len() > BYTES_MAX {
-        return Err("it is larger than 64 KiB; put it in a shared directory, and name it after --");
+        let message =
+            "it is larger than 64 KiB; put it in a shared directory, and name it after --";
+        return Err(CliError::usage(message));
     }
-    let text = String::from_utf8(to_utf8(bytes).into_owned()).ok();
-    let text = text.filter(|text| !text.contains('\0'));
-    let text = text.ok_or("it is not UTF-8 text; save it as UTF-8, or name a program after --")?;
+    let text = stoa_manifests::text::decode(bytes).map_err(|error| {
+        CliError::usage(error.to_string()).hint("name a program after -- instead, if it is one")
+    })?;
     if text.trim().is_empty() {
-        return Err("it is empty");
+        return Err(CliError::usage("it is empty"));
     }
 
     // A lone CR may be data, as in `tr -d`. It ends a line only in the header, or in a file without LFs.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stoa_apiserver::AuditOptions;
 use stoa_apiserver::audit::AuditPolicy;
-use stoa_manifests::decode;
+use stoa_manifests::text;
 
 use crate::exit::{CliError, CliResult};
 
@@ -73,7 +73,7 @@ impl Args {
         let shown = path.display();
         let unreadable = || CliError::usage(format!("--audit-policy-file {shown} cannot be read"));
         let bytes = std::fs::read(path).map_err(|error| unreadable().with_cause(error))?;
-        let text = decode::to_text(&bytes).map_err(|error| unreadable().with_cause(error))?;
+        let text = text::decode_lines(&bytes).map_err(|error| unreadable().with_cause(error))?;
         AuditPolicy::parse(&text)
             .map_err(|reason| CliError::usage(format!("--audit-policy-file {shown}: {reason}")))
     }

@@ -71,8 +71,12 @@ fn read_key(path: &PathBuf) -> CliResult<Arc<Signer>> {
         ))
     };
     let pem = std::fs::read(path).map_err(|error| unusable().with_cause(error))?;
-    Signer::from_rsa_pem(&pem).map(Arc::new).ok_or_else(|| {
-        unusable()
-            .hint("it must be a private RSA key without a password, as from `openssl genrsa 2048`")
-    })
+    let pem = stoa_manifests::text::decode_credentials(&pem);
+    Signer::from_rsa_pem(pem.as_bytes())
+        .map(Arc::new)
+        .ok_or_else(|| {
+            unusable().hint(
+                "it must be a private RSA key without a password, as from `openssl genrsa 2048`",
+            )
+        })
 }

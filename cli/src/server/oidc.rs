@@ -1,8 +1,9 @@
 //! The flags of sign-in by OpenID Connect. They have the names and the defaults of kube-apiserver's.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use stoa_apiserver::OidcOptions;
+use stoa_manifests::text;
 
 use crate::exit::{CliError, CliResult};
 
@@ -103,30 +104,28 @@ impl OidcFlags {
                 "--oidc-issuer-url {issuer:?} must start with https://"
             )));
         }
-        let read = |flag: &str, path: Option<PathBuf>| {
-            let text = path.map(|path| {
-                std::fs::read(&path).map_err(|error| {
-                    CliError::usage(format!("cannot read {flag} {}", path.display()))
-                        .with_cause(error)
-                })
-            });
-            text.transpose()
-        };
-        let secret = read("--oidc-client-secret-file", self.oidc_client_secret_file)?;
-        // Editors add a line ending, and some a byte order mark.
-        let secret = secret.map(|bytes| {
-            let text = String::from_utf8_lossy(&bytes);
-            text.trim_start_matches('\u{feff}').trim().to_owned()
-        });
+        let secret = self
+            .oidc_client_secret_file
+            .as_deref()
+            .map(read_secret)
+            .transpose()?;
         if secret.as_ref().is_some_and(String::is_empty) {
             return Err(
                 CliError::usage("the file of --oidc-client-secret-file is empty")
                     .hint("leave out the flag if the client has no secret"),
             );
         }
+        let ca_bundle = match &self.oidc_ca_file {
+            Some(path) => {
+                let bytes = std::fs::read(path)
+                    .map_err(|error| unreadable("--oidc-ca-file", path).with_cause(error))?;
+                text::decode_credentials(&bytes).as_bytes().to_vec()
+            }
+            None => Vec::new(),
+        };
         let username_claim = self.oidc_username_claim.unwrap_or_else(|| "sub".to_owned());
         Ok(Some(OidcOptions {
-            ca_bundle: read("--oidc-ca-file", self.oidc_ca_file)?.unwrap_or_default(),
+            ca_bundle,
             client_secret: secret,
             scopes: self.oidc_scope,
             username_prefix: match self.oidc_username_prefix {
@@ -141,4 +140,15 @@ impl OidcFlags {
             username_claim,
         }))
     }
+}
+
+fn read_secret(path: &Path) -> CliResult<String> {
+    let unreadable = || unreadable("--oidc-client-secret-file", path);
+    let bytes = std::fs::read(path).map_err(|error| unreadable().with_cause(error))?;
+    let secret = text::decode(&bytes).map_err(|error| unreadable().with_cause(error))?;
+    Ok(secret.trim().to_owned())
+}
+
+fn unreadable(flag: &str, path: &Path) -> CliError {
+    CliError::usage(format!("cannot read {flag} {}", path.display()))
 }

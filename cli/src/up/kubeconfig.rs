@@ -98,15 +98,18 @@ fn read_or_set_aside(layout: &UpDataDir) -> CliResult<Kubeconfig> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Kubeconfig::default()),
         read => read.map_err(|error| layout.unusable().with_cause(error))?,
     };
-    Kubeconfig::from_yaml(&String::from_utf8_lossy(&bytes)).or_else(|_invalid| {
-        let aside = path.with_extension("invalid");
-        fs::rename(&path, &aside)?;
-        output::warn(&[format!(
-            "the kubeconfig was invalid; it is now {}",
-            aside.display()
-        )]);
-        Ok(Kubeconfig::default())
-    })
+    let text = stoa_manifests::text::decode(&bytes).ok();
+    if let Some(config) = text.and_then(|text| Kubeconfig::from_yaml(&text).ok()) {
+        return Ok(config);
+    }
+
+    let aside = path.with_extension("invalid");
+    fs::rename(&path, &aside)?;
+    output::warn(&[format!(
+        "the kubeconfig was invalid; it is now {}",
+        aside.display()
+    )]);
+    Ok(Kubeconfig::default())
 }
 
 /// Users extract single values with grep, so each stays on one line, however long.

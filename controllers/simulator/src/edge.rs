@@ -177,14 +177,18 @@ fn open(file: &Path) -> FileResult<(String, Box<dyn BufRead>)> {
         bytes = Box::new(MultiGzDecoder::new(Cursor::new(start).chain(bytes)));
         start = read_all(file, bytes.by_ref().take(START_BYTES))?;
     }
-    let converted = decode::to_utf8(&start);
-    let is_utf8 = matches!(converted, Cow::Borrowed(_));
-    let start_text = String::from_utf8_lossy(&converted).into_owned();
-    let whole = Cursor::new(start).chain(bytes);
-    if is_utf8 {
+    // A trace may have gigabytes, so UTF-8 is decoded line by line. It never has these bytes of UTF-16's BOM.
+    if !matches!(start.first(), Some(0xfe | 0xff)) {
+        let start_text = String::from_utf8_lossy(&start).into_owned();
+        let whole = Cursor::new(start).chain(bytes);
         return Ok((start_text, Box::new(BufReader::new(whole))));
     }
-    let text = decode::to_utf8(&read_all(file, whole)?).into_owned();
+
+    let whole = read_all(file, Cursor::new(start).chain(bytes))?;
+    let text = stoa_manifests::text::decode(&whole)
+        .map_err(|error| unreadable(file, io::Error::other(error)))?
+        .into_owned();
+    let start_text = text.chars().take(START_BYTES as usize).collect();
     Ok((start_text, Box::new(Cursor::new(text))))
 }
 

@@ -37,6 +37,7 @@ pub fn run(options: &Options) -> TestResult<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)
+        .thread_stack_size(stoa_manifests::decode::STACK_BYTES_MIN)
         .enable_all()
         .build()?;
     runtime.block_on(Box::pin(run_replica(options)))

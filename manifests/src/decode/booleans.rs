@@ -9,9 +9,8 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 use super::check::kind_schema;
-use super::frame::OpenYamlCollection;
-use super::scalar::boolean_word;
 use crate::kinds::KINDS;
+use crate::schema::LazyFieldPath;
 
 /// The boolean fields in the specs of Kubernetes' kinds.
 const KUBERNETES_BOOLEANS: &str = "allocateLoadBalancerNodePorts allowPrivilegeEscalation automountServiceAccountToken \
@@ -60,13 +59,21 @@ impl TypedFieldNames {
     }
 }
 
-/// Returns the boolean that a plain scalar stands for, given the collections that enclose it.
-pub(super) fn resolve(text: &str, stack: &[OpenYamlCollection]) -> Option<bool> {
-    let value = boolean_word(text)?;
-    let (own, outer) = stack.split_last()?;
-    let field = own.key()?;
-    let parent = outer.last().and_then(OpenYamlCollection::key);
-    let is_in = |names: &str, name: &str| names.split(' ').any(|one| one == name);
+/// Returns the boolean that a word stands for in this field, if it is unquoted.
+pub(super) fn resolve(text: &str, path: &LazyFieldPath<'_>) -> Option<bool> {
+    let value = match text {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => true,
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => false,
+        _ => return None,
+    };
+    let LazyFieldPath::Field(parent, field) = *path else {
+        return None;
+    };
+    let parent = match *parent {
+        LazyFieldPath::Field(_, name) => Some(name),
+        LazyFieldPath::Root(_) | LazyFieldPath::Element(..) => None,
+    };
+    let is_in = |names: &str, name: &str| names.split(' ').any(|listed| listed == name);
     let is_map = |name| is_in(KUBERNETES_MAPS, name) || STOA_FIELDS.maps.contains(name);
     let is_boolean = |name| is_in(KUBERNETES_BOOLEANS, name) || STOA_FIELDS.booleans.contains(name);
     let is_string = |name| STOA_FIELDS.strings.contains(name);
@@ -87,7 +94,7 @@ mod tests {
             ("a: [{readOnly: Off}]", json!({"a": [{"readOnly": false}]})),
             ("hostNetwork: on", json!({"hostNetwork": true})),
             ("immutable: n", json!({"immutable": false})),
-            ("a: !!bool yes", json!({"a": true})),
+            ("a: &a yes\ntty: *a", json!({"a": "yes", "tty": true})),
             ("readOnly: 'yes'", json!({"readOnly": "yes"})),
             ("name: no", json!({"name": "no"})),
             ("command: [yes]", json!({"command": ["yes"]})),

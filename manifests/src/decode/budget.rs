@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use super::scalar::PlainScalars;
-use super::{DecodedManifests, ManifestProblem, check, encoding, parse_single, split};
+use super::yaml::PlainScalars;
+use super::{DecodedManifests, ManifestProblem, check, parse_single, split, to_text};
 use crate::value_budget::{PROBLEMS_MAX, TooManyValues, VALUES_MAX, ValueBudget, count};
 
-/// What a document counts besides its content, because each has a parser and a table of lines.
+/// What a document counts besides its content, because each has a parser.
 const DOCUMENT_VALUES: usize = 10;
 
 /// Like [`super::parse_value`], within a budget.
@@ -26,7 +26,10 @@ pub fn decode_within(
     bytes: &[u8],
     mut budget: ValueBudget,
 ) -> Result<DecodedManifests, TooManyValues> {
-    let text = encoding::normalize(bytes);
+    let text = match to_text(bytes) {
+        Ok(text) => text,
+        Err(problem) => return Ok(problem.into()),
+    };
     let parts = split::split(&text, budget.left() / DOCUMENT_VALUES + 1);
     budget.charge(parts.len() * DOCUMENT_VALUES)?;
     let mut decoded = DecodedManifests::default();

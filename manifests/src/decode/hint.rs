@@ -1,89 +1,99 @@
-//! Hints for parse errors caused by what editors, shells and web pages leave in files.
+//! Explains YAML errors, above all those caused by what editors, shells and web pages leave in files.
+//! No message quotes a value, which may be secret.
 
-use granit_parser::{ErrorKind, ScanError};
+use serde_saphyr::budget::BudgetBreach;
+use serde_saphyr::granit_parser::{ErrorKind, ScanError};
+use serde_saphyr::{Error, ExternalMessageSource, MessageFormatter, UserMessageFormatter};
 
-/// A parse error with its likely cause.
+use super::yaml::{DEPTH_MAX, EXPANSION_MAX, YamlError};
+
+/// An error with its likely cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ParseHint {
     /// 1-based line within the text.
     pub(super) line: usize,
-    /// The message. It starts with a verb whose subject is the document.
+    /// Empty for a syntax error, which the parser may find some fields later.
+    pub(super) path: String,
+    /// The message. It starts with a verb whose subject is the field or the document.
     pub(super) message: String,
 }
 
 /// Number of lines before an error that are searched for its cause.
 const LINES_BEFORE: usize = 2;
 
-/// Returns the bytes as a string.
-///
-/// # Errors
-/// They are not valid UTF-8 or contain a NUL character.
-pub(super) fn validate_text(bytes: &[u8]) -> Result<&str, ParseHint> {
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        let at = error.valid_up_to();
-        undecodable(&bytes[..at], &bytes[at..], error.error_len().is_none())
-    })?;
-    let Some(at) = text.find('\0') else {
-        return Ok(text);
-    };
-    let (line, column) = position(&bytes[..at]);
-    let message = format!(
-        "contains a NUL character at column {column}: it is binary, or partly UTF-16 (as appended \
-         by PowerShell's >>); save it as UTF-8"
-    );
-    Err(ParseHint { line, message })
+/// Explains the error of a document.
+pub(super) fn explain(text: &str, error: YamlError) -> ParseHint {
+    let cause = error.cause.original_error();
+    if let Error::ExternalMessage { source, .. } = cause
+        && let ExternalMessageSource::Parser(syntax) = &**source
+    {
+        let (line, message) = explain_syntax_error(text, syntax);
+        return ParseHint {
+            line,
+            path: String::new(),
+            message: format!("is not YAML: {message}"),
+        };
+    }
+    ParseHint {
+        line: cause.location().map_or(1, |at| at.line() as usize),
+        message: explain_value_error(text, cause),
+        path: error.path,
+    }
 }
 
-fn undecodable(before: &[u8], rest: &[u8], truncated: bool) -> ParseHint {
-    let (line, column) = position(before);
-    let reason = match rest {
-        _ if truncated => format!("it ends in the middle of a character, at column {column}"),
-        // `encoding` encodes an unpaired surrogate this way.
-        [0xed, 0xa0..=0xbf, ..] => {
-            format!("there is an unpaired UTF-16 surrogate at column {column}")
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the library words its other errors"
+)]
+fn explain_value_error(text: &str, error: &Error) -> String {
+    let unquoted = |problem: &str| format!("{problem}; quote it if it is a string");
+    match error {
+        Error::UnknownAnchor { .. } => unquoted("refers to an undefined anchor"),
+        Error::UnsupportedTag { .. } | Error::RoboticsTagDisabled { .. } => {
+            unquoted("has an unsupported tag")
         }
-        [byte, ..] => format!(
-            "the byte 0x{byte:02X} at column {column} is from another encoding, such as Windows-1252"
-        ),
-        [] => "it is truncated".to_owned(),
-    };
-    let message = format!("is not UTF-8 text: {reason}; save it as UTF-8");
-    ParseHint { line, message }
+        Error::RecursiveReferencesRequireWeakTypes { .. } => {
+            "an alias refers to its own ancestor".to_owned()
+        }
+        // Only keys are read as a given type.
+        Error::Unexpected { .. } if text.contains("{{") => {
+            "a key must be a string; render templates, {{...}}, first".to_owned()
+        }
+        Error::Unexpected { .. } => "a key must be a string".to_owned(),
+        Error::Budget {
+            breach: BudgetBreach::Depth { .. },
+            ..
+        } => format!("is nested deeper than {DEPTH_MAX} levels"),
+        Error::AliasReplayLimitExceeded { .. } => {
+            format!("aliases add more than {EXPANSION_MAX} keys and values")
+        }
+        other => UserMessageFormatter.format_message(other).into_owned(),
+    }
 }
 
-/// Returns the 1-based line and column at the end of some UTF-8 text.
-fn position(before: &[u8]) -> (usize, usize) {
-    let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-    let last = before.rsplit(|byte| *byte == b'\n').next();
-    let begins_character = |byte: &&u8| (**byte & 0xc0) != 0x80;
-    let characters = last.map_or(0, |last| last.iter().filter(begins_character).count());
-    (line, characters + 1)
-}
-
-/// Explains a YAML syntax error. With `redact`, the message quotes nothing from the text.
-pub(super) fn explain_syntax_error(text: &str, error: &ScanError, redact: bool) -> ParseHint {
+/// Returns the line and the likely cause of a syntax error.
+fn explain_syntax_error(text: &str, error: &ScanError) -> (usize, String) {
     let line = error.marker().line();
     let column = error.marker().col() + 1;
     if is_about_tabs(error.kind()) {
-        return tab_hint(text, line);
+        let message = "this line is indented with a tab; use spaces";
+        return (line_with_tab(text, line), message.to_owned());
     }
-    let nearby = (line.saturating_sub(LINES_BEFORE).max(1)..=line).rev();
+
     let lines: Vec<&str> = text.lines().take(line).collect();
-    let found = nearby.into_iter().find_map(|line| {
+    let mut nearby = (line.saturating_sub(LINES_BEFORE).max(1)..=line).rev();
+    let found = nearby.find_map(|line| {
         let (column, what) = find_paste_mistake(lines.get(line - 1)?)?;
-        let message = format!("is not YAML: column {column} has {what}");
-        Some(ParseHint { line, message })
+        Some((line, format!("column {column} has {what}")))
     });
     found.unwrap_or_else(|| {
-        let shows = matches!(error.kind(), ErrorKind::UnexpectedCharacter { .. });
-        let info = if redact && shows {
+        let info = if matches!(error.kind(), ErrorKind::UnexpectedCharacter { .. }) {
             "unexpected character".to_owned()
         } else {
             error.info()
         };
         let help = help(error.kind());
-        let message = format!("is not YAML: {info}, at column {column}{help}");
-        ParseHint { line, message }
+        (line, format!("{info}, at column {column}{help}"))
     })
 }
 
@@ -99,15 +109,13 @@ fn is_about_tabs(kind: &ErrorKind) -> bool {
 }
 
 /// The parser may report a tab at an earlier line, where the preceding scalar starts.
-fn tab_hint(text: &str, line: usize) -> ParseHint {
+fn line_with_tab(text: &str, line: usize) -> usize {
     let begins = |text: &str| text.trim_start_matches(' ').starts_with('\t');
-    let after = text.lines().enumerate().skip(line - 1);
-    let line = after
+    let after = text.lines().enumerate().skip(line.saturating_sub(1));
+    after
         .take(LINES_BEFORE + 1)
         .find_map(|(index, text)| begins(text).then_some(index + 1))
-        .unwrap_or(line);
-    let message = "is not YAML: this line is indented with a tab; use spaces".to_owned();
-    ParseHint { line, message }
+        .unwrap_or(line)
 }
 
 /// Finds a common copy-and-paste mistake in a line. Returns its column and description.

@@ -119,15 +119,15 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// Returns a value of a Secret, without the byte order mark that some editors write.
-pub(crate) fn pem_text<'a>(data: &'a ConfigData, key: &str) -> &'a [u8] {
+/// Returns a value of a Secret as text.
+pub(crate) fn pem_text(data: &ConfigData, key: &str) -> String {
     let bytes = data.bytes.get(key).map_or(&[][..], |value| &value.0);
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+    stoa_manifests::text::decode_credentials(bytes).into_owned()
 }
 
 /// Returns `None` unless the value is valid, and has at least one such object.
 pub(crate) fn pem_objects<T: PemObject>(data: &ConfigData, key: &str) -> Option<Vec<T>> {
-    let all: Result<Vec<T>, _> = T::pem_slice_iter(pem_text(data, key)).collect();
+    let all: Result<Vec<T>, _> = T::pem_slice_iter(pem_text(data, key).as_bytes()).collect();
     all.ok().filter(|all| !all.is_empty())
 }
 

@@ -23,14 +23,11 @@ impl PasswordFile {
     pub(crate) fn parse(data: &ConfigData, is_map: bool) -> Self {
         let mut users = Vec::new();
         for (key, value) in &data.bytes {
-            let text = String::from_utf8_lossy(&value.0);
+            let text = stoa_manifests::text::decode_credentials(&value.0);
             if is_map {
                 users.push((key.clone(), text.trim().to_owned()));
             } else if key == "auth" {
-                let lines = text
-                    .trim_start_matches('\u{feff}')
-                    .lines()
-                    .filter(|line| !line.starts_with('#'));
+                let lines = text.lines().filter(|line| !line.starts_with('#'));
                 users.extend(lines.filter_map(|line| {
                     let mut fields = line.trim().split(':');
                     Some((fields.next()?.to_owned(), fields.next()?.to_owned()))

@@ -68,8 +68,8 @@ fn read(path: &str) -> Result<HeaderValue, BoxError> {
     const MALFORMED: &str = "it must contain one token on one line";
 
     let bytes = std::fs::read(path)?;
-    let text = stoa_manifests::decode::to_utf8(&bytes);
-    let token = text.trim_ascii();
+    let text = stoa_manifests::text::decode(&bytes)?;
+    let token = text.trim_ascii().as_bytes();
     if token.is_empty() {
         return Err(MALFORMED.into());
     }

@@ -34,7 +34,7 @@ export function rejectRoundedIntegers(value) {
 }
 
 /**
- * Returns the text of a file in UTF-8 or UTF-16, with or without a byte order mark.
+ * Returns the text of a file in UTF-8, or in UTF-16 with a byte order mark.
  * @param {File} file
  */
 export async function readManifestFile(file) {
@@ -43,8 +43,8 @@ export async function readManifestFile(file) {
   }
   const bytes = new Uint8Array(await file.arrayBuffer());
   let encoding = "utf-8";
-  if (bytes[0] === 0xff || bytes[1] === 0) encoding = "utf-16le";
-  if (bytes[0] === 0xfe || bytes[0] === 0) encoding = "utf-16be";
+  if (bytes[0] === 0xff) encoding = "utf-16le";
+  if (bytes[0] === 0xfe) encoding = "utf-16be";
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {

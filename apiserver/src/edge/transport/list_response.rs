@@ -11,6 +11,7 @@ use http::{HeaderValue, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use stoa_manifests::codec;
+use stoa_manifests::decode::to_yaml;
 use stoa_objects::object::{self, ResponseObject};
 use stoa_objects::order;
 use stoa_objects::registry::ResourceDescriptor;
@@ -260,10 +261,6 @@ fn in_batches(items: Vec<KvItem>) -> impl Iterator<Item = Vec<KvItem>> {
         }
         (!batch.is_empty()).then_some(batch)
     })
-}
-
-fn to_yaml(value: &Value) -> String {
-    serde_saphyr::to_string(value).expect("YAML can express every JSON value")
 }
 
 /// The size of the objects as JSON, at most.

@@ -11,8 +11,8 @@ use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 use stoa_apiserver::pki::{normalize_serial, serial_of_pem};
 use stoa_manifests::codec;
-use stoa_manifests::decode;
 use stoa_manifests::kinds::{API_VERSION, RevocationSpec};
+use stoa_manifests::text;
 use stoa_manifests::token::JoinToken;
 
 use crate::cluster::CliRequest;
@@ -150,7 +150,8 @@ fn read_text(path: &Path) -> CliResult<String> {
         _ => std::fs::read(path),
     };
     let bytes = done.map_err(|e| unreadable().with_cause(e))?;
-    decode::to_text(&bytes).map_err(|e| unreadable().with_cause(e))
+    let text = text::decode_lines(&bytes).map_err(|e| unreadable().with_cause(e))?;
+    Ok(text.into_owned())
 }
 
 fn certificate_serial(text: &str, path: &Path) -> CliResult<String> {

@@ -21,8 +21,8 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use stoa_apiserver::backup::export::{ExportedObject, NamespaceExport};
 use stoa_apiserver::backup::{DataKey, VersionRecord, current_record, migrate_objects};
-use stoa_manifests::decode::to_utf8;
 use stoa_manifests::kinds::upload::UploadSpec;
+use stoa_manifests::text;
 use stoa_manifests::wire::ArchivedImage;
 use stoa_manifests::{codec, storage};
 
@@ -170,8 +170,12 @@ impl BackupDirectory {
         let hint = "`openssl rand -base64 32` prints a new key; a restore needs that of its backup";
         let bytes = fs::read(key_file).map_err(|error| unreadable(key_file)(error).hint(hint))?;
         // A key that has been through an editor or a password manager stays the same key.
-        let text = to_utf8(&bytes);
-        let secret = text.trim_ascii();
+        // One of random bytes is no text, and is used as it is.
+        let text = text::decode(&bytes);
+        let secret = text
+            .as_deref()
+            .map_or(&bytes[..], str::as_bytes)
+            .trim_ascii();
         if secret.len() < KEY_BYTES_MIN {
             let problem = format!(
                 "the key in {} has fewer than {KEY_BYTES_MIN} characters",

@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use stoa_manifests::decode::to_utf8;
 use stoa_manifests::names;
+use stoa_manifests::text::{self, TextProblem};
 
 use super::data::DataEntry;
 
 /// What is wrong with a line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum LineProblem {
-    #[error("it is not UTF-8 text; save the file as UTF-8")]
-    Encoding,
+    #[error("it has {0}")]
+    Encoding(TextProblem),
     #[error("expected KEY=VALUE, with a key of letters, digits, '-', '_' and '.'")]
     Syntax,
     #[error("it has no '=', and no variable of that name is set; for an empty value, write KEY=")]
@@ -48,15 +48,12 @@ pub(super) fn parse(
     bytes: &[u8],
     variable: impl Fn(&str) -> Option<Vec<u8>>,
 ) -> Result<Vec<DataEntry>, Vec<(usize, LineProblem)>> {
-    let bytes = to_utf8(bytes);
-    let lines = bytes
-        .split(|byte| *byte == b'\n')
-        .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
-        .flat_map(|line| line.split(|byte| *byte == b'\r'));
+    let text = text::decode_lines(bytes)
+        .map_err(|error| vec![(error.line, LineProblem::Encoding(error.problem))])?;
     let mut entries = Vec::new();
     let mut first_lines = BTreeMap::new();
     let mut problems = Vec::new();
-    for (line, number) in lines.zip(1..) {
+    for (line, number) in text.lines().zip(1..) {
         match parse_line(line, &variable) {
             Ok(None) => {}
             Ok(Some((key, value))) => match first_lines.insert(key, number) {
@@ -76,16 +73,10 @@ pub(super) fn parse(
 }
 
 fn parse_line(
-    line: &[u8],
+    line: &str,
     variable: impl Fn(&str) -> Option<Vec<u8>>,
 ) -> Result<Option<(&str, Vec<u8>)>, LineProblem> {
-    if line.trim_ascii_start().starts_with(b"#") {
-        return Ok(None);
-    }
-    let line = str::from_utf8(line)
-        .ok()
-        .filter(|line| !line.contains('\0'));
-    let line = line.ok_or(LineProblem::Encoding)?.trim_start();
+    let line = line.trim_start();
     if line.is_empty() || line.starts_with('#') {
         return Ok(None);
     }
@@ -157,7 +148,6 @@ mod tests {
             assert_eq!(read(text.as_bytes()).unwrap(), expected);
             assert_eq!(read(&wide).unwrap(), expected);
         }
-        assert_eq!(read(b"# gr\xfcn\nA=1").unwrap(), "A=1;");
     }
 
     #[test]
@@ -171,7 +161,10 @@ mod tests {
             (b"A=1\t# note", ambiguous(Ambiguity::Comment)),
             (b"A=${b}", ambiguous(Ambiguity::Variable)),
             (b"A=$HOME/b", ambiguous(Ambiguity::Variable)),
-            (b"A=gr\xfcn", LineProblem::Encoding),
+            (
+                b"A=gr\xfcn",
+                LineProblem::Encoding(TextProblem::InvalidByte),
+            ),
             (b"A: 1", LineProblem::Syntax),
             (b"=1", LineProblem::Syntax),
             (b"MIIBVAIBADANBg", LineProblem::Unset),

@@ -1,12 +1,11 @@
 //! Reads the list of `stoa run --each`, as people and programs save it.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use stoa_manifests::decode::to_utf8;
 use stoa_manifests::kinds::upload::Upload;
+use stoa_manifests::text::{self, TextProblem};
 
 use super::array_job::INDEX_MAX;
 use crate::command::upload::send::ChunkSource;
@@ -61,7 +60,7 @@ impl NewItems {
         }
         let mut items = Self::default();
         match separator {
-            ItemSeparator::Line => items.add_lines(&decode_lines(bytes)?)?,
+            ItemSeparator::Line => items.add_lines(bytes)?,
             ItemSeparator::ZeroByte => items.add_terminated(bytes)?,
         }
         if items.count == 0 {
@@ -70,18 +69,21 @@ impl NewItems {
         Ok(items)
     }
 
-    fn add_lines(&mut self, text: &[u8]) -> CliResult {
-        let line_end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
-        for (number, line) in (1_u64..).zip(text.split(|byte| *byte == line_end)) {
-            // Files that were concatenated have kept their BOMs.
-            let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-            let parts = line.split(|byte| *byte == b'\r');
-            for item in parts.filter(|part| !part.trim_ascii().is_empty()) {
-                self.add(item)
-                    .map_err(|error| error.at(&format!("line {number}")))?;
-                if item.last().is_some_and(u8::is_ascii_whitespace) {
-                    self.padded_line.get_or_insert(number);
-                }
+    fn add_lines(&mut self, bytes: &[u8]) -> CliResult {
+        let text = text::decode_lines(bytes).map_err(|error| {
+            CliError::usage(error.to_string()).hint(match error.problem {
+                TextProblem::ZeroByte => "if zero bytes end the items, add -0",
+                TextProblem::InvalidByte => "if the item is the name of a file, rename that file",
+            })
+        })?;
+        for (number, item) in (1_u64..).zip(text.lines()) {
+            if item.trim_ascii().is_empty() {
+                continue;
+            }
+            self.add(item.as_bytes())
+                .map_err(|error| error.at(&format!("line {number}")))?;
+            if item.trim_ascii_end() != item {
+                self.padded_line.get_or_insert(number);
             }
         }
         Ok(())
@@ -110,9 +112,6 @@ impl NewItems {
             let limit = Upload::ITEM_BYTES_MAX >> 10;
             let error = CliError::usage(format!("it is longer than {limit} KiB"));
             return Err(error.hint("put its content in a file, and list the file's name"));
-        }
-        if item.contains(&0) {
-            return Err(zero_byte_error());
         }
         let Ok(item) = str::from_utf8(item) else {
             let start = item.get(..80).unwrap_or(item).escape_ascii();
@@ -149,20 +148,6 @@ fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
         .take(Upload::ITEMS_BYTES_MAX + 1)
         .read_to_end(&mut bytes)?;
     Ok(bytes)
-}
-
-fn decode_lines(bytes: &[u8]) -> CliResult<Cow<'_, [u8]>> {
-    // A list for -0 whose first item has one character looks like UTF-16 without a BOM. It would become
-    // one wrong item. Unlike UTF-16 with a BOM, it is valid UTF-8.
-    let has_lines = bytes.contains(&b'\n');
-    if !has_lines && bytes.contains(&0) && str::from_utf8(bytes).is_ok() {
-        return Err(zero_byte_error());
-    }
-    Ok(to_utf8(bytes))
-}
-
-fn zero_byte_error() -> CliError {
-    CliError::usage("it has a zero byte").hint("if zero bytes end the items, add -0")
 }
 
 #[cfg(test)]
@@ -205,7 +190,7 @@ mod tests {
         let long = [&b"a\n"[..], &vec![b'x'; Upload::ITEM_BYTES_MAX + 1]].concat();
         let table: [(&[u8], _, _); 7] = [
             (b"\r\n \n", Line, "no items"),
-            (b"a\n\ncaf\xe9\n", Line, r#"line 3: "caf\xe9" is not UTF-8"#),
+            (b"a\n\ncaf\xe9\n", Line, "line 3: column 4 has a byte"),
             (b"a\0caf\xe9\0", ZeroByte, "item 2: "),
             (&long, Line, "line 2: it is longer than 64 KiB"),
             (b"1\x002\x00", Line, "add -0"),

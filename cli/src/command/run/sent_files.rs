@@ -116,6 +116,9 @@ fn build_archive(path: &Path, warnings: &mut Vec<String>) -> CliResult<SentArchi
             Err(error) => return Err(unreadable(error)),
         };
         warnings.extend(entry.error().map(ToString::to_string));
+        if entry.file_type().is_some_and(|kind| kind.is_dir()) {
+            check_ignore_files(entry.path())?;
+        }
         if entry.depth() == 0 {
             continue;
         }
@@ -148,6 +151,18 @@ fn build_archive(path: &Path, warnings: &mut Vec<String>) -> CliResult<SentArchi
         ));
     }
     Ok(archive.finish())
+}
+
+/// Refuses an ignore file in UTF-16, as PowerShell writes it. Like git, the walk would find no pattern in
+/// it, and so would send the files that it lists.
+fn check_ignore_files(dir: &Path) -> CliResult {
+    for path in [".gitignore", ".ignore"].map(|name| dir.join(name)) {
+        if path.is_file() && std::fs::read(&path).is_ok_and(|bytes| bytes.contains(&0)) {
+            let error = CliError::usage(format!("{} is not UTF-8", path.display()));
+            return Err(error.hint("save it as UTF-8, which git needs too"));
+        }
+    }
+    Ok(())
 }
 
 /// Whether a link finds its target elsewhere than in a run's copy of `root`.

@@ -154,7 +154,12 @@ impl TraceReader {
         let mut line = 0;
         while read_line(&mut text, &mut bytes)? {
             line += 1;
-            let result = table.parse_line(&String::from_utf8_lossy(&bytes), &mut self.records);
+            let result = match stoa_manifests::text::decode(&bytes) {
+                Ok(text) => table.parse_line(&text, &mut self.records),
+                // The comments of old archives have their authors' names in Latin-1.
+                Err(_) if bytes.starts_with(b"; ") => Ok(()),
+                Err(error) => Err(format!("column {} has {}", error.column, error.problem)),
+            };
             result.map_err(|problem| TraceError::Row { line, problem })?;
         }
         if table.lacks_rows() {

@@ -14,7 +14,7 @@ fn first_problem(bytes: &[u8]) -> String {
 #[expect(clippy::too_many_lines, reason = "one table, one row for each cause")]
 fn a_broken_file_names_its_likely_cause() {
     let head = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n";
-    let table: [(&[u8], &str); 24] = [
+    let table: [(&[u8], &str); 22] = [
         (
             b"data:\n\tx: y\n",
             "line 6: is not YAML: this line is indented with a tab; use spaces",
@@ -25,18 +25,8 @@ fn a_broken_file_names_its_likely_cause() {
         ),
         (
             b"data:\n  x: caf\xe9\n",
-            "line 6: is not UTF-8 text: the byte 0xE9 at column 9 is from another encoding, such \
-             as Windows-1252; save it as UTF-8",
-        ),
-        (
-            b"data:\n  x: \"\xc3",
-            "line 6: is not UTF-8 text: it ends in the middle of a character, at column 7; save \
-             it as UTF-8",
-        ),
-        (
-            b"data:\n  \xc3\xbc: a\0b\n",
-            "line 6: contains a NUL character at column 7: it is binary, or partly UTF-16 (as \
-             appended by PowerShell's >>); save it as UTF-8",
+            "line 6: column 9 has a byte that is not UTF-8, as in Windows-1252; save the file as \
+             UTF-8",
         ),
         (
             "data:\n  x:\u{a0}y\n  z: y\n".as_bytes(),
@@ -50,17 +40,17 @@ fn a_broken_file_names_its_likely_cause() {
         ),
         (
             "“data”: {}\n".as_bytes(),
-            "line 5: “data”: the key \"“data”\" has typographic quotation marks, which become \
+            "line 5: “data”: the key has typographic quotation marks, which become \
              part of the string; use \" instead",
         ),
         (
             "data: {x: “a”}\n".as_bytes(),
-            "line 5: data.x: “a” has typographic quotation marks, which become part of the \
+            "line 5: data.x: has typographic quotation marks, which become part of the \
              string; use \" instead",
         ),
         (
             "\u{a0}\u{a0}data: {}\n".as_bytes(),
-            "line 5: \u{a0}\u{a0}data: the key \"\\u{a0}\\u{a0}data\" starts or ends with a \
+            "line 5: \u{a0}\u{a0}data: the key starts or ends with a \
              no-break space, probably copied from a web page; use a plain space",
         ),
         (
@@ -75,17 +65,16 @@ fn a_broken_file_names_its_likely_cause() {
         ),
         (
             b"data:\n  x: @a\n",
-            "line 6: is not YAML: unexpected character: `@', at column 6; a string with this \
+            "line 6: is not YAML: unexpected character, at column 6; a string with this \
              character needs quotes",
         ),
         (
             b"data:\n  x: *.example.com\n",
-            "line 6: data.x: *.example.com refers to an undefined anchor; quote it if it is a string",
+            "line 6: data.x: refers to an undefined anchor; quote it if it is a string",
         ),
         (
             b"data:\n  x: {{ .Values.x }}\n",
-            "line 6: data.x: a key must be a string, not a list or a mapping; render templates, \
-             {{...}}, first",
+            "line 6: data.x: a key must be a string; render templates, {{...}}, first",
         ),
         (
             b"data:\n  port: 8080\n",

@@ -41,6 +41,14 @@ fn pattern(length: usize) -> Vec<u8> {
 }
 
 #[test]
+fn an_ignore_file_in_utf16_is_refused() {
+    let source = tempdir().unwrap();
+    write(source.path(), "a/.gitignore", b"\xff\xfek\0");
+    let error = SentFiles::list(source.path()).unwrap_err().text();
+    assert!(error.contains("a/.gitignore is not UTF-8"), "{error}");
+}
+
+#[test]
 fn the_chunks_unpack_to_the_same_files() {
     let source = tempdir().unwrap();
     let root = source.path();

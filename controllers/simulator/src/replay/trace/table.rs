@@ -101,7 +101,6 @@ impl TraceTable {
         line: &str,
         records: &mut TraceRecords,
     ) -> Result<(), String> {
-        let line = line.trim_start_matches('\u{feff}');
         if line.len() > LINE_BYTES_MAX {
             return Err(format!("it is longer than {LINE_BYTES_MAX} bytes"));
         }
