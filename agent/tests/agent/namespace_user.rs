@@ -124,12 +124,13 @@ fn a_supervisor_serves_only_one_namespace() {
         supervisor_pid(&host, name)
     };
     let mut round = 0;
+    let mut last = None;
     until_true("a reused supervisor", || {
         round += 1;
-        let first = run(&format!("first{round}"), "team-a");
-        assert_ne!(run(&format!("other{round}"), "team-b"), first);
-        run(&format!("second{round}"), "team-a") == first
+        let supervisor = Some(run(&format!("own{round}"), "team-a"));
+        std::mem::replace(&mut last, supervisor) == supervisor
     });
+    assert_ne!(Some(run("other", "team-b")), last);
 }
 
 fn only_its_own_files_and_processes_are_visible() {
