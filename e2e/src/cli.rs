@@ -26,6 +26,7 @@ pub(crate) mod multi_host;
 pub(crate) mod new_kind;
 pub(crate) mod node;
 pub(crate) mod real_host;
+pub(crate) mod simulate_nodes;
 pub(crate) mod simulate_workloads;
 pub(crate) mod store;
 pub(crate) mod systems;

@@ -91,6 +91,8 @@ enum E2eCommand {
     /// Run workloads on the real verbs, controllers and agent state machine in virtual time, with
     /// faults, and check rollouts, StatefulSets, Jobs and convergence.
     SimulateWorkloads(cli::simulate_workloads::Args),
+    /// Add nodes that run nothing to a cluster of Stoa or Kubernetes. They report each Pod as running.
+    SimulateNodes(cli::simulate_nodes::Args),
     /// Install the Python clients, the npm packages and the Mesos jar that the system tier uses.
     Install,
     /// Apply the page "Adding a kind" to a copy of the sources, and compile and test the copy.
@@ -160,6 +162,10 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         // Needs no lock: it starts no cluster and measures nothing.
         E2eCommand::Allocation(args) => cli::allocation::run(&args),
         E2eCommand::SimulateWorkloads(args) => cli::simulate_workloads::run(&args),
+        // Needs no lock either: it is part of its caller's measurement.
+        E2eCommand::SimulateNodes(args) => {
+            tokio::runtime::Runtime::new()?.block_on(cli::simulate_nodes::run(&args))
+        }
         E2eCommand::Cost(args) => cli::cost::run(&args),
         E2eCommand::Install => run_with(host::HostLock::shared()?, cli::install::run()),
         E2eCommand::NewKind => cli::new_kind::run(),
