@@ -292,7 +292,7 @@ pub(crate) struct Args {
         help_heading = "Store"
     )]
     pub(super) election: Option<Span>,
-    /// How long to keep change history for watches and reads at older revisions [default: 3m]
+    /// How long to keep change history for watches and reads at older revisions [default: 5m]
     #[arg(
         long,
         env = "STOA_HISTORY_AGE",

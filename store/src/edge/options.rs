@@ -135,7 +135,7 @@ impl Default for StoreLimits {
             history_bytes: 48 << 20,
             resident_bytes: 64 << 20,
             cold_prefixes: &[],
-            history_age_ms: 3 * 60 * 1000,
+            history_age_ms: 5 * 60 * 1000,
             heartbeat_ms: 100,
             election_ms: (500, 1000),
             request_timeout: Duration::from_secs(10),
