@@ -32,5 +32,6 @@ pub(crate) mod store;
 pub(crate) mod systems;
 pub(crate) mod usage;
 
+mod results;
 mod scenarios;
 mod sources;

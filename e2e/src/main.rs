@@ -51,7 +51,7 @@ enum E2eCommand {
     /// Overloads three servers with one tenant's clients, and measures another tenant's Lease renewals.
     BenchOverload(cli::bench_overload::Args),
     /// Benchmark task launches through the Mesos API, and GET_STATE on a large cluster.
-    BenchMesos(cli::bench_mesos::Args),
+    BenchMesos(stoa_bench::mesos_api::Options),
     /// Benchmark starting and deleting Pods on one node against Kubernetes. Needs root.
     BenchPods(cli::bench_pods::Args),
     /// Benchmark short commands against xargs, HyperQueue and Nomad. Needs root.

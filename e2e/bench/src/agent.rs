@@ -18,28 +18,21 @@ use stoa_manifests::lifecycle::TaskState;
 use super::{binding, latency};
 
 /// Parameters of the agent benchmark.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Options {
     /// Number of servers.
+    #[arg(long, default_value_t = 3)]
     pub replicas: usize,
     /// Number of tasks that are pending when the agent is uncordoned.
+    #[arg(long, default_value_t = 1_000)]
     pub launches: usize,
     /// Number of tasks created sequentially to measure latency.
+    #[arg(long, default_value_t = 200)]
     pub singles: usize,
-    /// Number of containers to start with each reference runtime.
+    /// Number of containers to start with each of crun and runc, if installed.
+    // A sample of a second or two varies by half on a shared host.
+    #[arg(long, default_value_t = 1_000)]
     pub containers: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            replicas: 3,
-            launches: 1_000,
-            singles: 200,
-            // A sample of a second or two varies by half on a shared host.
-            containers: 1_000,
-        }
-    }
 }
 
 /// An image built from this host's binaries.

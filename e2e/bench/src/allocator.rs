@@ -35,49 +35,35 @@ pub enum AllocatorBenchPart {
 }
 
 /// Parameters of the allocator benchmark.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Parts to run.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [AllocatorBenchPart::Memory, AllocatorBenchPart::Scores, AllocatorBenchPart::Api])]
     pub parts: Vec<AllocatorBenchPart>,
     /// In memory: number of agents.
+    #[arg(long, default_value_t = 50_000)]
     pub agents: usize,
     /// In memory: numbers of external frameworks. Each number gets its own cluster.
+    #[arg(long, value_delimiter = ',', default_values_t = [200, 1_000, 6_000])]
     pub frameworks: Vec<usize>,
     /// In memory: number of pools, in a two-level tree with quotas.
+    #[arg(long, default_value_t = 3_000)]
     pub pools: usize,
     /// In memory: number of agents changed, and of offers declined, per cycle.
+    #[arg(long, default_value_t = 1_000)]
     pub changes: usize,
     /// In memory: number of tasks pending for lack of capacity.
+    #[arg(long, default_value_t = 100_000)]
     pub waiting: usize,
     /// Through the API: cluster sizes. Each gets its own cluster.
+    #[arg(long, value_name = "AGENTSxTASKS", value_delimiter = ',', default_values = ["1000x5000", "10000x100000"])]
     pub rounds: Vec<BindingRound>,
     /// Through the API: number of tasks created sequentially after the backlog is bound.
+    #[arg(long, default_value_t = 200)]
     pub singles: usize,
     /// Through the API: number of servers.
+    #[arg(long, default_value_t = 3)]
     pub replicas: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            parts: vec![
-                AllocatorBenchPart::Memory,
-                AllocatorBenchPart::Scores,
-                AllocatorBenchPart::Api,
-            ],
-            agents: 50_000,
-            frameworks: vec![200, 1_000, 6_000],
-            pools: 3_000,
-            changes: 1_000,
-            waiting: 100_000,
-            rounds: vec![
-                BindingRound::new(1_000, 5_000),
-                BindingRound::new(10_000, 100_000),
-            ],
-            singles: 200,
-            replicas: 3,
-        }
-    }
 }
 
 /// Size of one binding round, written `AGENTSxTASKS`.

@@ -36,6 +36,8 @@ pub type BenchProgress<'a> = &'a mut dyn FnMut(&str);
 /// The replica counts to compare, one table column each.
 pub const REPLICA_COUNTS: [usize; 2] = [1, 3];
 
+const FAN_OUTS: [(usize, usize); 2] = [(100, 1_000), (1_000, 300)];
+
 /// A part of the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum ApiBenchPart {
@@ -61,56 +63,45 @@ pub enum TargetReplicas {
 }
 
 /// Parameters of the API benchmark.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Parts to run.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ApiBenchPart::Limits, ApiBenchPart::Objects, ApiBenchPart::Fan])]
     pub parts: Vec<ApiBenchPart>,
     /// Which replicas receive the requests.
+    #[arg(long = "doors", value_name = "DOORS", value_enum, default_value_t = TargetReplicas::Leader)]
     pub endpoints: TargetReplicas,
     /// Data directory. Raw writes are measured on the same disk.
+    #[arg(long = "dir", value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     pub root: PathBuf,
     /// Number of objects to create: an eleventh by one client, the rest by 64 and 256 clients.
+    #[arg(long, default_value_t = 22_000)]
     pub objects: usize,
     /// Number of requests in each get and update measurement.
+    #[arg(long, default_value_t = 30_000)]
     pub requests: usize,
     /// Number of full lists. The median is reported.
+    #[arg(skip = 7_usize)]
     pub lists: usize,
     /// Numbers of watchers and events for each fan-out measurement.
+    #[arg(skip = FAN_OUTS)]
     pub fan_outs: [(usize, usize); 2],
     /// Number of agents, each watching its own tasks.
+    #[arg(long, default_value_t = 10_000)]
     pub agents: usize,
     /// Numbers of connections that those watches share, one run each. Real agents use one
     /// connection each.
+    #[arg(long, value_delimiter = ',', default_values_t = [10_000, 32])]
     pub agent_connections: Vec<usize>,
     /// Status updates per second.
+    #[arg(skip = 2_000_usize)]
     pub updates_per_s: usize,
-    /// Duration of the status updates, in seconds.
+    /// Duration of the status updates in seconds, at 2000 per second.
+    #[arg(long, default_value_t = 10)]
     pub agents_s: usize,
     /// Number of raw writes, and MiB sent over raw TLS.
+    #[arg(skip = 2_000_usize)]
     pub limit_rounds: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            parts: vec![
-                ApiBenchPart::Limits,
-                ApiBenchPart::Objects,
-                ApiBenchPart::Fan,
-            ],
-            endpoints: TargetReplicas::Leader,
-            root: std::env::temp_dir(),
-            objects: 22_000,
-            requests: 30_000,
-            lists: 7,
-            fan_outs: [(100, 1_000), (1_000, 300)],
-            agents: 10_000,
-            agent_connections: vec![10_000, 32],
-            updates_per_s: 2_000,
-            agents_s: 10,
-            limit_rounds: 2_000,
-        }
-    }
 }
 
 impl Options {

@@ -26,13 +26,16 @@ const RATIO_MAX: f64 = 1.5;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Parameters of the growth benchmark.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The names of the cases to measure. Empty means all.
+    /// Measure only this case, such as `application` or `configmap`. May be repeated.
+    #[arg(long, value_name = "NAME")]
     pub only: Vec<String>,
     /// Number of objects in each of the two measurements.
-    pub sample: usize,
-    /// Multiplies the usual number of objects.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
+    pub sample: u16,
+    /// Multiplies the usual number of objects, e.g. by 0.1 for a smoke test.
+    #[arg(long, default_value_t = 1.0)]
     pub scale: f64,
 }
 
@@ -78,7 +81,7 @@ impl GrowthCampaign {
         let mut cluster = Box::pin(GrowthCluster::start()).await?;
         Box::pin(cluster.prepare(case)).await?;
         let few = (to_f64(case.usual) * self.options.scale).ceil() as usize;
-        let sampled = few + self.options.sample;
+        let sampled = few + usize::from(self.options.sample);
         let many = sampled.max(few * GROWTH);
         let few_us = Box::pin(self.fill_and_sample(&cluster, case, 1..few + 1)).await?;
         let many_us = Box::pin(self.fill_and_sample(&cluster, case, sampled + 1..many + 1)).await?;
@@ -100,7 +103,7 @@ impl GrowthCampaign {
         case: &GrowthCase,
         indexes: Range<usize>,
     ) -> TestResult<f64> {
-        let sample = indexes.end..indexes.end + self.options.sample;
+        let sample = indexes.end..indexes.end + usize::from(self.options.sample);
         let sample = case.creations(&cluster.kinds, sample)?;
         let fill = case.creations(&cluster.kinds, indexes)?;
         cluster.create_all(&fill).await?;
@@ -115,7 +118,7 @@ impl GrowthCampaign {
         }
         cluster.wait_until_idle(case, self.idle_cores).await?;
         let used = cluster.cpu_times()?.since(&before);
-        Ok(used.as_secs_f64() * 1e6 / to_f64(self.options.sample))
+        Ok(used.as_secs_f64() * 1e6 / f64::from(self.options.sample))
     }
 }
 

@@ -31,30 +31,23 @@ pub mod workloads;
 use stoa_harness::{ClusterConfig, Measurement, TestCluster, TestResult, objects};
 
 /// Parameters of the cluster benchmark.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of servers.
+    #[arg(long, default_value_t = 3)]
     pub replicas: usize,
     /// Number of agents.
+    #[arg(long, default_value_t = 3)]
     pub agents: usize,
     /// Number of tasks that are pending when the agents are uncordoned.
+    #[arg(long, default_value_t = 3_000)]
     pub backlog: usize,
     /// Number of tasks created sequentially to measure latency.
+    #[arg(long, default_value_t = 200)]
     pub singles: usize,
     /// Number of times the leader is killed.
+    #[arg(long, default_value_t = 5)]
     pub kills: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            replicas: 3,
-            agents: 3,
-            backlog: 3_000,
-            singles: 200,
-            kills: 5,
-        }
-    }
 }
 
 /// Runs all measurements on one cluster, ordered so that none disturbs a later one.

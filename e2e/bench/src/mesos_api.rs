@@ -13,36 +13,29 @@ use stoa_harness::{ClusterConfig, TestCluster, TestResult};
 const AGENT_CPUS: usize = 1_000;
 
 /// Parameters of the Mesos benchmark.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Options {
     /// Number of servers.
+    #[arg(long, default_value_t = 3)]
     pub replicas: usize,
     /// Number of tasks to launch, first by a framework and then by the built-in scheduler.
+    #[arg(long, default_value_t = 20_000)]
     pub launches: usize,
     /// Number of simulated agents to launch them on.
+    #[arg(long = "machines", value_name = "MACHINES", default_value_t = 100)]
     pub launch_agents: usize,
     /// Number of tasks that the framework launches per offer.
+    #[arg(long, default_value_t = 100)]
     pub per_offer: usize,
     /// Number of agents in the GET_STATE benchmark.
+    #[arg(long, default_value_t = 10_000)]
     pub agents: usize,
     /// Number of running tasks in the GET_STATE benchmark.
+    #[arg(long, default_value_t = 100_000)]
     pub tasks: usize,
     /// Duration of the write load in seconds, run once alone and once alongside GET_STATE.
+    #[arg(long, default_value_t = 20)]
     pub seconds: u64,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            replicas: 3,
-            launches: 20_000,
-            launch_agents: 100,
-            per_offer: 100,
-            agents: 10_000,
-            tasks: 100_000,
-            seconds: 20,
-        }
-    }
 }
 
 /// Runs both benchmarks, each on a new cluster.

@@ -34,14 +34,18 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 const SCRIPT: &str = "trap 'exit 0' TERM; sleep 86400 & wait";
 
 /// Parameters of the Pod benchmark.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The peer's kubeconfig.
+    /// The kubeconfig of a Kubernetes cluster of one node, which runs on this host and in this
+    /// network namespace [default: measure only Stoa]
+    #[arg(long, value_name = "KUBECONFIG")]
     pub peer: Option<PathBuf>,
-    /// The image of the peer's Pods.
+    /// An image with `sh` and `sleep` that the peer's node has or can pull.
+    #[arg(long, value_name = "IMAGE", default_value = "localhost/busybox:1")]
     pub peer_image: String,
     /// Number of Pods.
-    pub pods: usize,
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
+    pub pods: u16,
 }
 
 /// The results of one cluster.
@@ -62,7 +66,13 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
         Some(path) => {
             let client = connect::from_kubeconfig(path).await?;
             let processes = ClusterProcesses::Kubernetes;
-            let result = measure(&client, &options.peer_image, options.pods, &processes).await;
+            let result = measure(
+                &client,
+                &options.peer_image,
+                options.pods.into(),
+                &processes,
+            )
+            .await;
             Some(result.map_err(|error| error.context("the peer"))?)
         }
         None => None,
@@ -78,7 +88,7 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     let stoa = measure(
         &cluster.client("s1").await?,
         &image.name,
-        options.pods,
+        options.pods.into(),
         &processes,
     )
     .await?;

@@ -36,13 +36,16 @@ server {
 const PROTOCOLS: [(&str, &str); 3] = [("http", "nginx"), ("https", "nginx"), ("dns", "dnsmasq")];
 
 /// Parameters of the traffic benchmark.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Options {
     /// The length of one measurement.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=30))]
     pub seconds: u16,
     /// The number of measurements of each side, of which the median counts.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
     /// The number of Ingresses and of Services in the second part.
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(1..))]
     pub objects: u16,
 }
 

@@ -29,11 +29,14 @@ const PODS_PER_NODE: u32 = 50;
 const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Parameters of the rollout benchmark.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The peer's kubeconfig.
+    /// The kubeconfig of a Kubernetes control plane on this host. It gets a namespace and simulated
+    /// nodes [default: measure only Stoa]
+    #[arg(long, value_name = "KUBECONFIG")]
     pub peer: Option<PathBuf>,
-    /// Replicas of the Deployment.
+    /// Replicas of the Deployment; 0 skips the rollouts.
+    #[arg(long, default_value_t = 5_000)]
     pub pods: u32,
 }
 

@@ -3,26 +3,16 @@
 
 use std::process::ExitCode;
 
+use stoa_bench::Options;
 use stoa_harness::{TestResult, host};
+
+use super::results;
 
 /// Flags of `stoa-e2e bench`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Number of servers.
-    #[arg(long, default_value_t = 3)]
-    replicas: usize,
-    /// Number of agents.
-    #[arg(long, default_value_t = 3)]
-    agents: usize,
-    /// Number of tasks that are pending when the agents are uncordoned.
-    #[arg(long, default_value_t = 3_000)]
-    backlog: usize,
-    /// Number of tasks created sequentially to measure latency.
-    #[arg(long, default_value_t = 200)]
-    singles: usize,
-    /// Number of times to kill the leader.
-    #[arg(long, default_value_t = 5)]
-    kills: usize,
+    #[command(flatten)]
+    options: Options,
     /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
@@ -33,28 +23,12 @@ pub(crate) struct Args {
 /// # Errors
 /// Fails if a measured operation fails.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
-    let options = stoa_bench::Options {
-        replicas: args.replicas,
-        agents: args.agents,
-        backlog: args.backlog,
-        singles: args.singles,
-        kills: args.kills,
-    };
+    let options = &args.options;
     println!("{}", host::stoa_binary()?.display());
     println!(
         "{} servers, {} agents, all on this host",
-        args.replicas, args.agents
+        options.replicas, options.agents
     );
-    let measurements = stoa_bench::run(&options).await?;
-    for measurement in &measurements {
-        println!("{measurement}");
-    }
-    let missed = measurements
-        .iter()
-        .any(|measurement| !measurement.meets_target());
-    Ok(if args.check && missed {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    })
+    let measurements = stoa_bench::run(options).await?;
+    Ok(results::report(&measurements, args.check))
 }

@@ -6,21 +6,13 @@ use std::process::ExitCode;
 use stoa_bench::agent::{self, Options};
 use stoa_harness::{TestResult, host};
 
+use super::results;
+
 /// Flags of `stoa-e2e bench-agent`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Number of servers.
-    #[arg(long, default_value_t = Options::default().replicas)]
-    replicas: usize,
-    /// Number of tasks that are pending when the agent is uncordoned.
-    #[arg(long, default_value_t = Options::default().launches)]
-    launches: usize,
-    /// Number of tasks created sequentially to measure latency.
-    #[arg(long, default_value_t = Options::default().singles)]
-    singles: usize,
-    /// Number of containers to start with each of crun and runc, if installed.
-    #[arg(long, default_value_t = Options::default().containers)]
-    containers: usize,
+    #[command(flatten)]
+    options: Options,
     /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
@@ -31,24 +23,12 @@ pub(crate) struct Args {
 /// # Errors
 /// Fails if a measured operation fails.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
-    let options = Options {
-        replicas: args.replicas,
-        launches: args.launches,
-        singles: args.singles,
-        containers: args.containers,
-    };
+    let options = &args.options;
     println!("{}", host::stoa_binary()?.display());
-    println!("{} servers and one agent, all on this host", args.replicas);
-    let measurements = agent::run(&options).await?;
-    for measurement in &measurements {
-        println!("{measurement}");
-    }
-    let missed = measurements
-        .iter()
-        .any(|measurement| !measurement.meets_target());
-    Ok(if args.check && missed {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    })
+    println!(
+        "{} servers and one agent, all on this host",
+        options.replicas
+    );
+    let measurements = agent::run(options).await?;
+    Ok(results::report(&measurements, args.check))
 }

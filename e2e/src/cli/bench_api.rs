@@ -4,43 +4,18 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use stoa_bench::api::{
-    self, ApiBenchPart, ApiBenchRow, ApiResults, KubeBinaries, Options, REPLICA_COUNTS,
-    TargetReplicas,
-};
+use stoa_bench::api::{self, ApiBenchRow, ApiResults, KubeBinaries, Options, REPLICA_COUNTS};
 use stoa_bench::etcd;
 use stoa_harness::{TestError, TestResult, host};
 
 /// Flags of `stoa-e2e bench-api`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Parts to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ApiBenchPart::Limits, ApiBenchPart::Objects, ApiBenchPart::Fan])]
-    parts: Vec<ApiBenchPart>,
+    #[command(flatten)]
+    options: Options,
     /// Replica counts to measure: 1, 3 or both.
     #[arg(long, value_delimiter = ',', default_values_t = REPLICA_COUNTS)]
     replicas: Vec<usize>,
-    /// Which of three replicas the client connects to.
-    #[arg(long, value_enum, default_value_t = TargetReplicas::Leader)]
-    doors: TargetReplicas,
-    /// Data directory. Raw writes are measured on the same disk.
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    dir: PathBuf,
-    /// Number of objects to create and list.
-    #[arg(long, default_value_t = 22_000)]
-    objects: usize,
-    /// Number of requests in each get and update measurement.
-    #[arg(long, default_value_t = 30_000)]
-    requests: usize,
-    /// Number of agents, each watching its own tasks.
-    #[arg(long, default_value_t = 10_000)]
-    agents: usize,
-    /// Numbers of connections that the agents' watches share, one run each.
-    #[arg(long, value_delimiter = ',', default_values_t = [10_000, 32])]
-    agent_connections: Vec<usize>,
-    /// Duration of the status updates in seconds, at 2000 per second.
-    #[arg(long, default_value_t = 10)]
-    agents_s: usize,
     /// Number of runs, each on new clusters. The medians are printed.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
@@ -56,20 +31,6 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    fn options(&self) -> Options {
-        Options {
-            parts: self.parts.clone(),
-            endpoints: self.doors,
-            root: self.dir.clone(),
-            objects: self.objects,
-            requests: self.requests,
-            agents: self.agents,
-            agent_connections: self.agent_connections.clone(),
-            agents_s: self.agents_s,
-            ..Options::default()
-        }
-    }
-
     fn kube_binaries(&self) -> TestResult<Option<KubeBinaries>> {
         let Some(apiserver) = &self.kube_apiserver else {
             return Ok(None);
@@ -122,7 +83,7 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
 }
 
 async fn measure(args: &Args) -> TestResult<Vec<ApiBenchRow>> {
-    let options = args.options();
+    let options = &args.options;
     let binaries = args.kube_binaries()?;
     print_setup(args, binaries.as_ref()).await?;
     let mut stoa: [Vec<ApiResults>; 2] = Default::default();
@@ -133,14 +94,14 @@ async fn measure(args: &Args) -> TestResult<Vec<ApiBenchRow>> {
                 continue;
             }
             print_progress(&format!("round {round}, replicas: {size}"));
-            let mut measurements = api::measure_limits(&options).await?;
-            measurements.extend(api::measure(&options, size, &mut print_progress).await?);
+            let mut measurements = api::measure_limits(options).await?;
+            measurements.extend(api::measure(options, size, &mut print_progress).await?);
             stoa[at].push(measurements);
             if let Some(binaries) = &binaries {
                 print_progress(&format!(
                     "round {round}, kube-apiserver, etcd members: {size}"
                 ));
-                let peer = api::measure_kube(binaries, &options, size, &mut print_progress).await?;
+                let peer = api::measure_kube(binaries, options, size, &mut print_progress).await?;
                 live_baseline[at].push(peer);
             }
         }
@@ -156,7 +117,7 @@ async fn print_setup(args: &Args, binaries: Option<&KubeBinaries>) -> TestResult
     print(&host::stoa_binary()?.display());
     print(&format!(
         "{cores} cores for all servers and the client; with three replicas, requests go to: {:?}",
-        args.doors
+        args.options.endpoints
     ));
     print(
         &"kube+1, kube+3: kube-apiserver 1.36 with one and three etcd 3.6 members, recorded \

@@ -9,15 +9,8 @@ use stoa_harness::{TestResult, host};
 /// Flags of `stoa-e2e bench-growth`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Measure only this case, such as `application` or `configmap`. May be repeated.
-    #[arg(long, value_name = "NAME")]
-    only: Vec<String>,
-    /// Number of objects in each measurement.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..))]
-    sample: u16,
-    /// Multiplies the usual number of objects, e.g. by 0.1 for a smoke test.
-    #[arg(long, default_value_t = 1.0)]
-    scale: f64,
+    #[command(flatten)]
+    options: Options,
     /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
@@ -29,13 +22,8 @@ pub(crate) struct Args {
 /// # Errors
 /// Fails if a chosen case does not exist, or a kind has no case.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
-    let options = Options {
-        only: args.only.clone(),
-        sample: args.sample.into(),
-        scale: args.scale,
-    };
     println!("{}", host::stoa_binary()?.display());
-    let campaign = Box::pin(GrowthCampaign::start(options)).await?;
+    let campaign = Box::pin(GrowthCampaign::start(args.options.clone())).await?;
     println!(
         "CPU time of one server for one more object, including the {:.1} ms per second of an idle one",
         campaign.idle_cores * 1_000.0

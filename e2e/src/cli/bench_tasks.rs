@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use stoa_bench::short_tasks::{self, Options};
 use stoa_harness::multi_host::namespaces;
-use stoa_harness::{Measurement, TestError, TestResult, host};
+use stoa_harness::{TestError, TestResult, host};
+
+use super::results;
 
 /// Flags of `stoa-e2e bench-tasks`.
 #[derive(Debug, clap::Args)]
@@ -32,10 +34,6 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     println!("{}", host::stoa_binary()?.display());
     crate::run_exclusive(async {
         let measurements = short_tasks::run(&args.options, |line| println!("{line}")).await?;
-        for measurement in &measurements {
-            println!("{measurement}");
-        }
-        let missed = !measurements.iter().all(Measurement::meets_target);
-        Ok(ExitCode::from(u8::from(args.check && missed)))
+        Ok(results::report(&measurements, args.check))
     })
 }

@@ -5,20 +5,15 @@ use std::process::ExitCode;
 
 use stoa_bench::traffic::{self, Options};
 use stoa_harness::multi_host::namespaces;
-use stoa_harness::{Measurement, TestError, TestResult, command, host};
+use stoa_harness::{TestError, TestResult, command, host};
+
+use super::results;
 
 /// Flags of `stoa-e2e bench-traffic`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Length of one measurement.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=30))]
-    seconds: u16,
-    /// Measurements of each side, of which the median counts.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
-    rounds: u16,
-    /// Number of Ingresses and of Services in the second part.
-    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(1..))]
-    objects: u16,
+    #[command(flatten)]
+    options: Options,
     /// Exit with code 1 if a target is missed.
     #[arg(long)]
     check: bool,
@@ -43,17 +38,8 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         return Ok(ExitCode::from(u8::from(code != Some(0))));
     }
     println!("{}", host::stoa_binary()?.display());
-    let options = Options {
-        seconds: args.seconds,
-        rounds: args.rounds,
-        objects: args.objects,
-    };
     crate::run_exclusive(async {
-        let measurements = Box::pin(traffic::run(options)).await?;
-        measurements
-            .iter()
-            .for_each(|measurement| println!("{measurement}"));
-        let missed = !measurements.iter().all(Measurement::meets_target);
-        Ok(ExitCode::from(u8::from(args.check && missed)))
+        let measurements = Box::pin(traffic::run(args.options)).await?;
+        Ok(results::report(&measurements, args.check))
     })
 }

@@ -1,23 +1,19 @@
 //! `stoa-e2e bench-workloads`: benchmarks rollouts against Kubernetes, and the rules of Services.
 #![expect(clippy::print_stdout, reason = "this command prints its results")]
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use stoa_bench::workloads::{self, Options, service_rules};
 use stoa_harness::multi_host::namespaces;
-use stoa_harness::{Measurement, TestResult, host};
+use stoa_harness::{TestResult, host};
+
+use super::results;
 
 /// Flags of `stoa-e2e bench-workloads`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The kubeconfig of a Kubernetes control plane on this host. It gets a namespace and simulated
-    /// nodes [default: measure only Stoa]
-    #[arg(long, value_name = "KUBECONFIG")]
-    peer: Option<PathBuf>,
-    /// Replicas of the Deployment; 0 skips the rollouts.
-    #[arg(long, default_value_t = 5_000)]
-    pods: u32,
+    #[command(flatten)]
+    options: Options,
     /// Number of Services; 0 skips this part, which needs root.
     #[arg(long, default_value_t = 5_000)]
     services: u16,
@@ -35,25 +31,20 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if namespaces::is_inside() {
         return crate::run_exclusive(async {
             println!("{} Services; one server and one agent", args.services);
-            Ok(report(
-                &Box::pin(service_rules::run(args.services.into())).await?,
-                args,
-            ))
+            let measurements = Box::pin(service_rules::run(args.services.into())).await?;
+            Ok(results::report(&measurements, args.check))
         });
     }
     println!("{}", host::stoa_binary()?.display());
     let mut code = ExitCode::SUCCESS;
-    if args.pods > 0 {
-        let options = Options {
-            peer: args.peer.clone(),
-            pods: args.pods,
-        };
+    if args.options.pods > 0 {
         code = crate::run_exclusive(async {
             println!(
                 "a Deployment of {} Pods on simulated nodes; Stoa has one server",
-                args.pods
+                args.options.pods
             );
-            Ok(report(&Box::pin(workloads::run(&options)).await?, args))
+            let measurements = Box::pin(workloads::run(&args.options)).await?;
+            Ok(results::report(&measurements, args.check))
         })?;
     }
     if args.services == 0 {
@@ -65,12 +56,4 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         code = ExitCode::FAILURE;
     }
     Ok(code)
-}
-
-fn report(measurements: &[Measurement], args: &Args) -> ExitCode {
-    for measurement in measurements {
-        println!("{measurement}");
-    }
-    let missed = !measurements.iter().all(Measurement::meets_target);
-    ExitCode::from(u8::from(args.check && missed))
 }
