@@ -2,39 +2,34 @@
 //! and a one-line result, plus the command to reproduce a failure.
 #![expect(clippy::print_stdout, reason = "these commands print their results")]
 
-mod catchup;
-mod full;
-mod kills;
 mod linear;
 mod mutants;
-mod power;
-mod rolling;
-mod rot;
-mod votes;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use stoa_harness::fault_test::TestReport;
-use stoa_harness::{TestError, TestResult};
+use stoa_harness::fault_test::{
+    TestReport, bit_rot, catchup, disk_full, kills, power, rolling, votes,
+};
+use stoa_harness::{TestError, TestResult, nemesis};
 
 /// The store's fault tests.
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
     /// Kill the leader repeatedly under load.
-    Kills(kills::Args),
+    Kills(kills::Options),
     /// Restart every node in turn under load.
-    Rolling(rolling::Args),
+    Rolling(rolling::Options),
     /// Simulate power loss at random times under load. Needs root.
-    Power(power::Args),
+    Power(power::Options),
     /// Fill disks completely under load. Needs root.
-    Full(full::Args),
+    Full(disk_full::Options),
     /// Flip bits in a replica's files and in backups.
-    Rot(rot::Args),
+    Rot(bit_rot::Options),
     /// Restart and rejoin replicas of a large store.
-    Catchup(catchup::Args),
+    Catchup(catchup::Options),
     /// Interrupt elections and check that no vote is lost.
-    Votes(votes::Args),
+    Votes(votes::Options),
     /// Run random requests, watches, kills, freezes and partitions, and check that the history is
     /// linearizable.
     Linear(linear::Args),
@@ -47,32 +42,30 @@ pub(crate) enum StoreCommand {
 /// # Errors
 /// Fails if the test fails. The error includes the command to reproduce it.
 pub(crate) async fn run(command: &StoreCommand) -> TestResult<ExitCode> {
-    let command_line = match command {
-        StoreCommand::Kills(args) => args.to_string(),
-        StoreCommand::Rolling(args) => args.to_string(),
-        StoreCommand::Power(args) => args.to_string(),
-        StoreCommand::Full(args) => args.to_string(),
-        StoreCommand::Rot(args) => args.to_string(),
-        StoreCommand::Catchup(args) => args.to_string(),
-        StoreCommand::Votes(args) => args.to_string(),
-        StoreCommand::Linear(args) => args.to_string(),
-        StoreCommand::Mutants(args) => args.to_string(),
-    };
-    println!("stoa-e2e store {command_line}");
+    let command_line = Vec::from_iter(std::env::args().skip(1)).join(" ");
+    println!("stoa-e2e {command_line}");
+    if matches!(command, StoreCommand::Power(_) | StoreCommand::Full(_))
+        && let Some(reason) = nemesis::unavailable_reason()
+    {
+        return Err(TestError::new(format!(
+            "cannot inject disk faults on this host: {reason}"
+        )));
+    }
+
     let result = match command {
-        StoreCommand::Kills(args) => args.run().await,
-        StoreCommand::Rolling(args) => args.run().await,
-        StoreCommand::Power(args) => args.run().await,
-        StoreCommand::Full(args) => args.run().await,
-        StoreCommand::Rot(args) => args.run().await,
-        StoreCommand::Catchup(args) => args.run().await,
-        StoreCommand::Votes(args) => args.run().await,
+        StoreCommand::Kills(options) => kills::run(options).await,
+        StoreCommand::Rolling(options) => rolling::run(options).await,
+        StoreCommand::Power(options) => power::run(options).await,
+        StoreCommand::Full(options) => disk_full::run(options).await,
+        StoreCommand::Rot(options) => bit_rot::run(options).await,
+        StoreCommand::Catchup(options) => catchup::run(options).await,
+        StoreCommand::Votes(options) => votes::run(options).await,
         StoreCommand::Linear(args) => args.run().await,
         StoreCommand::Mutants(args) => args.run().await,
     };
     let repeat = |error: TestError| {
         TestError::new(format!(
-            "FAILED: {error}\nto reproduce: stoa-e2e store {command_line}"
+            "FAILED: {error}\nto reproduce: stoa-e2e {command_line}"
         ))
     };
     Ok(print_report(&result.map_err(repeat)?))

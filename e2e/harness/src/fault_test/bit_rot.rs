@@ -32,11 +32,13 @@ const KEYS: u64 = 600;
 const BACKUP_FLIP_PERIOD: usize = 5;
 
 /// Parameters of the bit rot test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of bits to flip, one at a time.
+    #[arg(long, default_value_t = 1_000)]
     pub flips: usize,
     /// Seed for the choice of bits.
+    #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 

@@ -24,29 +24,20 @@ const COLD_START_MAX_S: f64 = 5.0;
 const SLOWDOWN_MAX: f64 = 2.0;
 
 /// Parameters of the catch-up test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of items in the store.
+    #[arg(long, default_value_t = 1_000_000)]
     pub items: u64,
     /// Size of each value in bytes.
+    #[arg(long = "value", value_name = "VALUE", default_value_t = 1_024)]
     pub value_bytes: usize,
     /// Writes per second.
+    #[arg(long, default_value_t = 2_000)]
     pub rate: u32,
     /// Duration of the baseline measurement without faults.
+    #[arg(skip = BASELINE_DURATION)]
     pub baseline_duration: Duration,
-}
-
-impl Options {
-    /// Creates options with the default baseline duration.
-    #[must_use]
-    pub fn new(items: u64, value_bytes: usize, rate: u32) -> Self {
-        Self {
-            items,
-            value_bytes,
-            rate,
-            baseline_duration: BASELINE_DURATION,
-        }
-    }
 }
 
 /// Fills the store, restarts a follower, then wipes it and lets it rejoin.

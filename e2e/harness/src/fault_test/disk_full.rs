@@ -30,11 +30,13 @@ const DETECT_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_MAX_MS: f64 = 5_000.0;
 
 /// Parameters of the disk-full test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of times to fill disks, alternating between the leader's and all of them.
+    #[arg(long, default_value_t = 20)]
     pub rounds: usize,
     /// Writes per second.
+    #[arg(long, default_value_t = 1_000)]
     pub rate: u32,
 }
 

@@ -25,13 +25,16 @@ const P99_MAX_MS: f64 = 400.0;
 const WORST_MAX_MS: f64 = 1_000.0;
 
 /// Parameters of the leader kill test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of times to kill the leader.
+    #[arg(long, default_value_t = 200)]
     pub kills: usize,
     /// Writes per second.
+    #[arg(long, default_value_t = 1_000)]
     pub rate: u32,
     /// Seed for how long killed nodes stay down.
+    #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 

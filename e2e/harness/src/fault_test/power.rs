@@ -34,17 +34,22 @@ pub enum PowerLossScope {
 }
 
 /// Parameters of the power loss test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of power failures.
+    #[arg(long, default_value_t = 200)]
     pub trials: usize,
     /// Which nodes lose power.
+    #[arg(long, value_enum, default_value = "both")]
     pub nodes: PowerLossScope,
     /// Writes per second.
+    #[arg(long, default_value_t = 500)]
     pub rate: u32,
-    /// Failpoints for all nodes, used to show that an injected bug is caught.
+    /// Failpoints for all nodes. The test must catch `wal-sync=lie`.
+    #[arg(long = "faults", value_name = "FAULTS", default_value = "")]
     pub failpoints: String,
     /// Seed for the timing and targets of the power failures.
+    #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
 

@@ -15,11 +15,13 @@ use crate::{TestResult, error};
 const GAP_MAX_MS: f64 = 300.0;
 
 /// Parameters of the rolling restart test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of rolling restarts of all nodes.
+    #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Writes per second.
+    #[arg(long, default_value_t = 1_000)]
     pub rate: u32,
 }
 

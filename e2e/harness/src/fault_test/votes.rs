@@ -25,11 +25,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PEER_DELAY_FAILPOINT: &str = "peer-send=delay:60";
 
 /// Parameters of the vote test.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Number of elections to interrupt.
+    #[arg(long, default_value_t = 20)]
     pub elections: usize,
     /// Failpoints for all nodes, used to show that an injected bug is caught.
+    #[arg(skip)]
     pub failpoints: String,
 }
 

@@ -1,8 +1,5 @@
 //! `stoa-e2e store linear`.
 
-use std::fmt;
-
-use clap::ValueEnum;
 use stoa_harness::TestResult;
 use stoa_harness::fault_test::TestReport;
 use stoa_harness::fault_test::linearizability::{self, FaultMode};
@@ -38,19 +35,5 @@ impl Args {
             failpoints: String::new(),
         };
         Box::pin(linearizability::run(&options)).await
-    }
-}
-
-impl fmt::Display for Args {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, seconds, .. } = self;
-        write!(f, "linear --seed {seed} --seconds {seconds}")?;
-        if let Some(servers) = self.copies {
-            write!(f, " --copies {servers}")?;
-        }
-        match self.mutant.and_then(|mutant| mutant.to_possible_value()) {
-            None => Ok(()),
-            Some(mutant) => write!(f, " --mutant {}", mutant.get_name()),
-        }
     }
 }

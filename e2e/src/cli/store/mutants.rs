@@ -1,8 +1,5 @@
 //! `stoa-e2e store mutants`.
 
-use std::fmt;
-
-use clap::ValueEnum;
 use stoa_harness::fault_test::TestReport;
 use stoa_harness::fault_test::mutants::{MutantResult, StoreMutant, test_mutant};
 use stoa_harness::{TestError, TestResult};
@@ -38,16 +35,5 @@ impl Args {
             });
         }
         Err(TestError::new(format!("not caught\n{}", table.join("\n"))))
-    }
-}
-
-impl fmt::Display for Args {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, seconds, .. } = self;
-        write!(f, "mutants --seed {seed} --seconds {seconds}")?;
-        match self.only.and_then(|mutant| mutant.to_possible_value()) {
-            None => Ok(()),
-            Some(mutant) => write!(f, " --only {}", mutant.get_name()),
-        }
     }
 }
