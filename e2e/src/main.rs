@@ -105,7 +105,7 @@ enum E2eCommand {
     Usage(cli::usage::UsageCommand),
     /// Run one bare store replica, for the store's fault tests.
     #[command(hide = true)]
-    Node(Box<cli::node::Args>),
+    Node(Box<stoa_harness::node::Options>),
     /// Run a Mesos executor, which agents start in tests.
     #[command(hide = true)]
     MesosExecutor(cli::mesos::ExecutorArgs),
@@ -173,7 +173,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         // Needs no lock: it starts no cluster, and has no target for a time.
         E2eCommand::Usage(command) => cli::usage::run(&command),
         // The fault test that starts a node already holds the host lock.
-        E2eCommand::Node(args) => cli::node::run(*args),
+        E2eCommand::Node(args) => cli::node::run(&args),
         // So does a test whose agents start executors.
         E2eCommand::MesosExecutor(args) => cli::mesos::run_executor(&args),
     }

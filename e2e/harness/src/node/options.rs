@@ -10,27 +10,45 @@ use tokio::net::TcpListener;
 use crate::node::pki;
 use crate::{TestError, TestResult};
 
-/// Options of a store node.
-#[derive(Clone, Debug)]
+/// Flags of a node.
+#[derive(Debug, clap::Args)]
 pub struct Options {
     /// Name of the replica.
-    pub name: String,
+    #[arg(long)]
+    name: String,
     /// Data directory.
-    pub dir: PathBuf,
-    /// `host:port` for other replicas.
-    pub peer_addr: String,
-    /// `host:port` for clients.
-    pub client_addr: String,
-    /// `host:port` for etcd gRPC clients, if enabled.
-    pub grpc_addr: Option<String>,
-    /// How a node with an empty data directory becomes a member.
-    pub bootstrap: StoreBootstrap,
-    /// Directory with the certificates from `pki::create`.
-    pub pki: PathBuf,
-    /// Failpoints armed from the start.
-    pub failpoints: String,
-    /// Limits that differ from the default, as `key=value`.
-    pub limits: Vec<String>,
+    #[arg(long)]
+    dir: PathBuf,
+    /// HOST:PORT for other replicas.
+    #[arg(long)]
+    peer_addr: String,
+    /// HOST:PORT for clients.
+    #[arg(long)]
+    pub(super) client_addr: String,
+    /// HOST:PORT for etcd gRPC clients. Disabled if not set.
+    #[arg(long)]
+    pub(super) grpc_addr: Option<String>,
+    /// The initial members, as `a=HOST:PORT,b=HOST:PORT`.
+    #[arg(long, required_unless_present = "join")]
+    initial: Option<String>,
+    /// Join an existing cluster with this member ID, which must already have been added.
+    #[arg(long, requires = "cluster_id", requires = "peers")]
+    join: Option<NodeId>,
+    /// ID of the cluster to join, in hexadecimal.
+    #[arg(long)]
+    cluster_id: Option<String>,
+    /// Peer addresses of running members.
+    #[arg(long, value_delimiter = ',')]
+    peers: Vec<String>,
+    /// Directory with the certificates.
+    #[arg(long)]
+    pki: PathBuf,
+    /// Failpoints, for example `wal-sync=lie,apply=panic*1`.
+    #[arg(long = "faults", default_value = "")]
+    failpoints: String,
+    /// Override a limit, for example `keep-entries=100`.
+    #[arg(long = "limit")]
+    limits: Vec<String>,
 }
 
 impl Options {
@@ -47,19 +65,28 @@ impl Options {
             peer_listener,
             peer_addr: self.peer_addr.clone(),
             api_addr: self.client_addr.clone(),
-            bootstrap: self.bootstrap.clone(),
+            bootstrap: self.bootstrap()?,
             tls: pki::load(&self.pki)?,
             limits: parse_limits(&self.limits)?,
             faults,
         })
     }
+
+    /// Returns how a node with an empty data directory becomes a member.
+    fn bootstrap(&self) -> TestResult<StoreBootstrap> {
+        let Some(node_id) = self.join else {
+            return static_bootstrap(self.initial.as_deref().unwrap_or_default());
+        };
+        Ok(StoreBootstrap::Join {
+            node_id,
+            cluster_id: u128::from_str_radix(self.cluster_id.as_deref().unwrap_or_default(), 16)?,
+            peers: self.peers.clone(),
+        })
+    }
 }
 
 /// Parses the initial members of a new cluster from `a=ADDR,b=ADDR,…`.
-///
-/// # Errors
-/// Fails with the malformed entry.
-pub fn static_bootstrap(list: &str) -> TestResult<StoreBootstrap> {
+fn static_bootstrap(list: &str) -> TestResult<StoreBootstrap> {
     let pair = |word: &str| {
         let (name, addr) = word
             .split_once('=')
@@ -68,22 +95,6 @@ pub fn static_bootstrap(list: &str) -> TestResult<StoreBootstrap> {
     };
     let initial = list.split(',').map(pair).collect::<TestResult<_>>()?;
     Ok(StoreBootstrap::Static { initial })
-}
-
-/// Builds the bootstrap options for a member that was added with `AddMember`.
-///
-/// # Errors
-/// Fails if the cluster ID is not hexadecimal.
-pub fn join_bootstrap(
-    node_id: NodeId,
-    cluster_id: &str,
-    peers: &[String],
-) -> TestResult<StoreBootstrap> {
-    Ok(StoreBootstrap::Join {
-        node_id,
-        cluster_id: u128::from_str_radix(cluster_id, 16)?,
-        peers: peers.to_vec(),
-    })
 }
 
 fn parse_limits(entries: &[String]) -> TestResult<StoreLimits> {
