@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kube::Client;
 
-use crate::process::{self, TestProcess};
+use crate::named_processes::NamedProcesses;
 use crate::{TestError, TestResult, certificates, connect, host};
 
 pub use plan::ClusterConfig;
@@ -28,13 +28,11 @@ pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// prints the tails of its logs.
 #[derive(Debug)]
 pub struct TestCluster {
-    root: PathBuf,
     binary: PathBuf,
     config: ClusterConfig,
     servers: BTreeMap<String, ServerNode>,
     agents: BTreeMap<String, AgentNode>,
-    processes: BTreeMap<String, TestProcess>,
-    passed: bool,
+    processes: NamedProcesses,
 }
 
 impl TestCluster {
@@ -43,23 +41,17 @@ impl TestCluster {
     /// # Errors
     /// Fails if one of them is not ready in time.
     pub async fn start(config: ClusterConfig) -> TestResult<Self> {
-        let root = tempfile::Builder::new()
-            .prefix("stoa-e2e-")
-            .tempdir()?
-            .keep();
-        std::fs::create_dir_all(root.join("logs"))?;
-        certificates::shared_ca(&root.join("pki"))?;
+        let processes = NamedProcesses::create("stoa-e2e-")?;
+        certificates::shared_ca(&processes.root().join("pki"))?;
         let mut cluster = Self {
-            root,
             binary: config.stoa.clone().map_or_else(host::stoa_binary, Ok)?,
             servers: node::servers(config.replicas, config.mesos)?,
             config,
             agents: BTreeMap::new(),
-            processes: BTreeMap::new(),
-            passed: false,
+            processes,
         };
         for name in cluster.server_names() {
-            let args = cluster.servers[&name].initial_member_args(&cluster.root, &cluster.servers);
+            let args = cluster.servers[&name].initial_member_args(cluster.root(), &cluster.servers);
             cluster.launch(&name, args)?;
         }
         cluster.wait_servers_ready().await?;
@@ -77,15 +69,7 @@ impl TestCluster {
             &self.config.agent_flags
         };
         args.extend(extra.iter().map(Into::into));
-        let log = self.root.join("logs").join(format!("{name}.log"));
-        let spec = process::ProcessSpec {
-            program: self.binary.clone(),
-            args,
-            log,
-        };
-        self.processes
-            .insert(name.to_owned(), TestProcess::start(spec)?);
-        Ok(())
+        self.processes.launch(name, self.binary.clone(), args)
     }
 
     /// Starts another agent with extra flags. Use [`TestCluster::wait_agents_ready`] to wait for
@@ -96,7 +80,7 @@ impl TestCluster {
     pub fn add_agent(&mut self, name: &str, flags: &[&str]) -> TestResult<()> {
         let agent = AgentNode::new(name)?;
         let urls: Vec<_> = self.servers.values().map(ServerNode::url).collect();
-        let mut args = agent.args(&self.root, &urls, &self.token("agent")?);
+        let mut args = agent.args(self.root(), &urls, &self.token("agent")?);
         args.extend(flags.iter().map(Into::into));
         self.agents.insert(name.to_owned(), agent);
         self.launch(name, args)
@@ -111,7 +95,7 @@ impl TestCluster {
         let create = ["token", "create", "--role=server", "--pki-dir=pki"];
         let token = self.stoa(&create).await?.ok()?;
         let server = ServerNode::new(name.to_owned(), self.config.mesos)?;
-        let mut args = server.join_args(&self.root, url, token.trim());
+        let mut args = server.join_args(self.root(), url, token.trim());
         args.extend(flags.iter().map(Into::into));
         self.servers.insert(name.to_owned(), server);
         self.launch(name, args)
@@ -138,25 +122,25 @@ impl TestCluster {
 
     /// Names of all servers and agents.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.processes.keys().map(String::as_str)
+        self.processes.names()
     }
 
     /// Returns the directory that holds all files of this cluster.
     #[must_use]
     pub fn root(&self) -> &Path {
-        &self.root
+        self.processes.root()
     }
 
     /// Data directory of a server or agent.
     #[must_use]
     pub fn data_dir(&self, name: &str) -> PathBuf {
-        self.root.join(name)
+        self.root().join(name)
     }
 
     /// Directory of the CA that all servers share.
     #[must_use]
     pub fn pki_dir(&self) -> PathBuf {
-        self.root.join("pki")
+        self.root().join("pki")
     }
 
     /// `host:port` of a server's API.
@@ -205,14 +189,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if it is not running.
     pub fn pid(&self, name: &str) -> TestResult<u32> {
-        let pid = self.processes.get(name).and_then(TestProcess::pid);
-        pid.ok_or_else(|| TestError::new(format!("{name} is not running")))
-    }
-
-    fn process(&mut self, name: &str) -> TestResult<&mut TestProcess> {
-        self.processes
-            .get_mut(name)
-            .ok_or_else(|| TestError::new(format!("there is no {name}")))
+        self.processes.pid(name)
     }
 
     /// Sends SIGKILL.
@@ -220,7 +197,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if the process is not running.
     pub async fn kill(&mut self, name: &str) -> TestResult<()> {
-        self.process(name)?.kill().await
+        self.processes.get_mut(name)?.kill().await
     }
 
     /// Sends SIGTERM, waits for the process to exit and returns its exit code.
@@ -228,7 +205,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if it is not running or does not exit.
     pub async fn stop(&mut self, name: &str) -> TestResult<Option<i32>> {
-        self.process(name)?.stop().await
+        self.processes.get_mut(name)?.stop().await
     }
 
     /// Restarts a killed or stopped process with the same arguments and data directory.
@@ -236,7 +213,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if it is still running.
     pub fn restart(&mut self, name: &str) -> TestResult<()> {
-        self.process(name)?.restart(None)
+        self.processes.get_mut(name)?.restart(None)
     }
 
     /// Deletes the data directory of a stopped server and restarts it with `--join`.
@@ -248,55 +225,20 @@ impl TestCluster {
         let node = &self.servers[server];
         let other = self.servers.values().find(|other| other.name != server);
         let other = other.ok_or_else(|| TestError::new("there is no other server to join"))?;
-        let mut args = node.join_args(&self.root, &other.url(), &self.token("server")?);
+        let mut args = node.join_args(self.root(), &other.url(), &self.token("server")?);
         args.extend(self.config.server_flags.iter().map(Into::into));
-        self.process(server)?.restart(Some(args))
+        self.processes.get_mut(server)?.restart(Some(args))
     }
 
     /// Returns the first running server.
     #[must_use]
     pub(crate) fn running_server(&self) -> Option<String> {
-        let runs = |name: &&String| {
-            self.processes
-                .get(*name)
-                .and_then(TestProcess::pid)
-                .is_some()
-        };
+        let runs = |name: &&String| self.processes.is_running(name);
         self.servers.keys().find(runs).cloned()
     }
 
     /// Shuts down the cluster after a successful test and removes its files.
-    pub fn finish(mut self) {
-        self.passed = true;
-    }
-
-    fn print_logs(&self) {
-        eprintln!(
-            "the test failed; the cluster's files are in {}",
-            self.root.display()
-        );
-        for (name, process) in &self.processes {
-            eprintln!(
-                "--- {name}: {}\n{}",
-                process.log().display(),
-                process::tail(process.log(), 25)
-            );
-        }
-    }
-}
-
-impl Drop for TestCluster {
-    fn drop(&mut self) {
-        for process in self.processes.values_mut() {
-            process.start_kill();
-        }
-        process::kill_leftovers(&self.root);
-        if self.passed {
-            // An exiting supervisor may still be writing. Any leftovers stay in the temporary
-            // directory.
-            drop(std::fs::remove_dir_all(&self.root));
-        } else {
-            self.print_logs();
-        }
+    pub fn finish(self) {
+        self.processes.finish();
     }
 }

@@ -30,6 +30,8 @@ pub mod haproxy;
 
 pub mod process;
 
+mod named_processes;
+
 pub mod connect;
 
 pub mod certificates;

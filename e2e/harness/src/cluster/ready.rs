@@ -4,7 +4,6 @@ use kube::Api;
 use stoa_manifests::kinds::{Agent, AgentPhase};
 
 use super::{READY_TIMEOUT, TestCluster};
-use crate::process::TestProcess;
 use crate::{TestError, TestResult, connect, error, members, wait};
 
 impl TestCluster {
@@ -14,12 +13,7 @@ impl TestCluster {
     /// Fails if a server exits, or on timeout.
     pub async fn wait_servers_ready(&mut self) -> TestResult<()> {
         for name in self.server_names() {
-            if self
-                .processes
-                .get(&name)
-                .and_then(TestProcess::pid)
-                .is_some()
-            {
+            if self.processes.is_running(&name) {
                 self.wait_server_ready(&name).await?;
             }
         }
@@ -28,7 +22,7 @@ impl TestCluster {
 
     async fn wait_server_ready(&mut self, name: &str) -> TestResult<()> {
         let kubeconfig = self.kubeconfig(name);
-        let process = self.process(name)?;
+        let process = self.processes.get_mut(name)?;
         wait::until(
             &format!("server {name} to be ready"),
             READY_TIMEOUT,
@@ -52,7 +46,7 @@ impl TestCluster {
         };
         let api: Api<Agent> = Api::all(self.client(&server).await?);
         for name in self.agents.keys().cloned().collect::<Vec<_>>() {
-            let process = self.process(&name)?;
+            let process = self.processes.get_mut(&name)?;
             wait::until(
                 &format!("agent {name} to be Ready"),
                 READY_TIMEOUT,

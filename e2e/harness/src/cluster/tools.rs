@@ -46,8 +46,8 @@ impl TestCluster {
             .ok_or_else(|| TestError::new("no server is running"))?;
         let env = [
             ("KUBECONFIG", self.kubeconfig(&server)),
-            ("HOME", self.root.clone()),
+            ("HOME", self.root().to_owned()),
         ];
-        command::run(program, args, &env, &self.root, input).await
+        command::run(program, args, &env, self.root(), input).await
     }
 }

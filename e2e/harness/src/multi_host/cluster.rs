@@ -17,9 +17,9 @@ use kube::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::multi_host::Options;
+use crate::named_processes::NamedProcesses;
 use crate::nemesis::TestNetwork;
-use crate::process::{self, ProcessSpec, TestProcess};
-use crate::{TestError, TestResult, command, connect, error, objects};
+use crate::{TestError, TestResult, command, connect, error, objects, process};
 
 use crate::host::run_tool;
 pub(super) use ready::ensure_created;
@@ -34,30 +34,22 @@ pub(super) const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 /// The default agents.
 pub(super) const AGENTS: [&str; 2] = ["a4", "a5"];
 
-/// A server or an agent, running or not.
-#[derive(Debug)]
-struct MultiHostNode {
-    process: TestProcess,
-    /// Arguments of `stoa`.
-    args: Vec<String>,
-}
-
 /// A cluster on simulated hosts. If dropped without [`MultiHostCluster::finish`], it keeps its
 /// files and prints the tails of its logs.
 #[derive(Debug)]
 pub(super) struct MultiHostCluster {
-    root: PathBuf,
+    /// Dropped before the network that they use.
+    processes: NamedProcesses,
     stoa: PathBuf,
     net: Arc<TestNetwork>,
     /// Distinguishes the hosts of two clusters in one network.
     site: &'static str,
-    nodes: BTreeMap<String, MultiHostNode>,
+    /// The last arguments of `stoa` for each node.
+    args: BTreeMap<String, Vec<String>>,
     settings: ClusterSettings,
     startup_time: Duration,
     /// Counter for the names of probe tasks.
     probes: usize,
-    keep: bool,
-    passed: bool,
 }
 
 impl MultiHostCluster {
@@ -116,7 +108,7 @@ impl MultiHostCluster {
         }
         for agent in settings.agents {
             if let Some(size) = settings.agent_disk {
-                let dir = cluster.root.join(host_of(agent));
+                let dir = cluster.processes.root().join(host_of(agent));
                 let dir = dir.display();
                 run_tool(&format!("mkfs.ext4 -q -N 40000 {dir}.ext4 {size}"))?;
                 run_tool(&format!("mount -o loop {dir}.ext4 {dir}"))?;
@@ -136,24 +128,20 @@ impl MultiHostCluster {
         settings: ClusterSettings,
         (net, site): (Arc<TestNetwork>, &'static str),
     ) -> TestResult<Self> {
-        let root = tempfile::Builder::new()
-            .prefix("stoa-hosts-")
-            .tempdir()?
-            .keep();
-        for dir in settings.host_names().chain(["logs".into(), "runs".into()]) {
-            std::fs::create_dir_all(root.join(dir))?;
+        let mut processes = NamedProcesses::create("stoa-hosts-")?;
+        processes.keeps_files = options.keep;
+        for dir in settings.host_names().chain(["runs".into()]) {
+            std::fs::create_dir_all(processes.root().join(dir))?;
         }
         Ok(Self {
-            root,
+            processes,
             stoa: stoa.to_owned(),
             net,
             site,
-            nodes: BTreeMap::new(),
+            args: BTreeMap::new(),
             settings,
             startup_time: Duration::ZERO,
             probes: 0,
-            keep: options.keep,
-            passed: false,
         })
     }
 
@@ -173,12 +161,12 @@ impl MultiHostCluster {
                 std::fs::copy(made.join(file), pki.join(file))?;
             }
         }
-        self.nodes.remove(first);
         Ok(std::fs::remove_dir_all(self.data_dir(first))?)
     }
 
     /// Starts a node on its host.
     pub(super) fn launch(&mut self, name: &str, args: Vec<String>) -> TestResult<()> {
+        self.ensure_stopped(name)?;
         let mut line: Vec<OsString> = vec![
             format!(
                 "--net={}",
@@ -188,18 +176,8 @@ impl MultiHostCluster {
             self.stoa.clone().into(),
         ];
         line.extend(args.iter().map(Into::into));
-        if let Some(node) = self.nodes.get_mut(name) {
-            node.args = args;
-            return node.process.restart(Some(line));
-        }
-        let process = TestProcess::start(ProcessSpec {
-            program: "nsenter".into(),
-            args: line,
-            log: self.root.join("logs").join(format!("{name}.log")),
-        })?;
-        self.nodes
-            .insert(name.to_owned(), MultiHostNode { process, args });
-        Ok(())
+        self.args.insert(name.to_owned(), args);
+        self.processes.launch(name, "nsenter".into(), line)
     }
 
     /// Starts a further agent, on the host that its number names.
@@ -219,12 +197,12 @@ impl MultiHostCluster {
 
     /// Returns the directory in which each task appends a line to its own file when it runs.
     pub(super) fn runs_dir(&self) -> PathBuf {
-        self.root.join("runs")
+        self.processes.root().join("runs")
     }
 
     /// Returns a path outside all hosts, which survives their loss.
     pub(super) fn shared_path(&self, name: &str) -> PathBuf {
-        self.root.join(name)
+        self.processes.root().join(name)
     }
 
     /// Returns the `stoa` binary.
@@ -242,7 +220,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if the node is not running.
     pub(super) async fn kill(&mut self, name: &str) -> TestResult<()> {
-        self.node_mut(name)?.process.kill().await
+        self.processes.get_mut(name)?.kill().await
     }
 
     /// Sends SIGTERM and waits for a graceful exit.
@@ -250,7 +228,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if the node does not exit, or exits with an error.
     pub(super) async fn stop(&mut self, name: &str) -> TestResult<()> {
-        let code = self.node_mut(name)?.process.stop().await?;
+        let code = self.processes.get_mut(name)?.stop().await?;
         error::ensure(code == Some(0), || {
             format!("{name} exited with {code:?} after SIGTERM")
         })
@@ -276,7 +254,8 @@ impl MultiHostCluster {
             "--data-dir",
             &dir,
         ];
-        let output = command::run(Path::new("nsenter"), &args, &[], &self.root, "").await?;
+        let output =
+            command::run(Path::new("nsenter"), &args, &[], self.processes.root(), "").await?;
         output.ok()?;
         self.stop(agent).await?;
         self.set_link(agent, false)?;
@@ -289,7 +268,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if it is still running.
     pub(super) fn restart(&mut self, name: &str) -> TestResult<()> {
-        let args = self.node_mut(name)?.args.clone();
+        let args = self.args_mut(name)?.clone();
         self.launch(name, args)
     }
 
@@ -298,7 +277,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if it is still running.
     pub(super) fn restart_with(&mut self, name: &str, flag: &str) -> TestResult<()> {
-        self.node_mut(name)?.args.push(flag.to_owned());
+        self.args_mut(name)?.push(flag.to_owned());
         self.restart(name)
     }
 
@@ -328,9 +307,8 @@ impl MultiHostCluster {
     }
 
     fn signal(&self, name: &str, signal: Signal) -> TestResult<()> {
-        let pid = self.nodes.get(name).and_then(|node| node.process.pid());
-        let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
-        let pid = pid.ok_or_else(|| TestError::new(format!("{name} is not running")))?;
+        let pid = Pid::from_raw(self.processes.pid(name)?.cast_signed());
+        let pid = pid.ok_or_else(|| TestError::new("there is no process 0"))?;
         Ok(kill_process(pid, signal)?)
     }
 
@@ -339,9 +317,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if the server is running.
     pub(super) fn wipe(&self, name: &str) -> TestResult<()> {
-        error::ensure(!self.is_running(name), || {
-            format!("{name} is still running")
-        })?;
+        self.ensure_stopped(name)?;
         Ok(std::fs::remove_dir_all(self.data_dir(name))?)
     }
 
@@ -359,67 +335,42 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails with the command's output if it fails.
     pub(super) async fn stoa(&self, args: &[&str]) -> TestResult<String> {
-        let mut env = vec![("HOME", self.root.clone())];
+        let mut env = vec![("HOME", self.processes.root().to_owned())];
         if self.running_servers().next().is_some() {
             let (server, _) = self.any_ready_server().await?;
             env.push(("KUBECONFIG", self.kubeconfig(&server)));
         }
-        command::run(&self.stoa, args, &env, &self.root, "")
+        command::run(&self.stoa, args, &env, self.processes.root(), "")
             .await?
             .ok()
     }
 
-    fn running_servers(&self) -> impl Iterator<Item = &String> {
-        let names = self.nodes.keys();
-        names.filter(|name| name.starts_with('s') && self.is_running(name))
+    fn running_servers(&self) -> impl Iterator<Item = &str> {
+        let names = self.processes.names();
+        names.filter(|name| name.starts_with('s') && self.processes.is_running(name))
     }
 
-    fn is_running(&self, name: &str) -> bool {
-        let node = self.nodes.get(name);
-        node.is_some_and(|node| node.process.pid().is_some())
+    fn ensure_stopped(&self, name: &str) -> TestResult<()> {
+        error::ensure(!self.processes.is_running(name), || {
+            format!("{name} is still running")
+        })
     }
 
-    fn node_mut(&mut self, name: &str) -> TestResult<&mut MultiHostNode> {
-        let node = self.nodes.get_mut(name);
-        node.ok_or_else(|| TestError::new(format!("there is no {name}")))
+    fn args_mut(&mut self, name: &str) -> TestResult<&mut Vec<String>> {
+        let args = self.args.get_mut(name);
+        args.ok_or_else(|| TestError::new(format!("there is no {name}")))
     }
 
     /// Shuts down the cluster after a successful test.
     pub(super) fn finish(mut self) {
-        self.passed = true;
-    }
-
-    fn print_logs(&self) {
-        for (name, node) in &self.nodes {
-            let log = node.process.log();
-            eprintln!("--- {name}: {}\n{}", log.display(), process::tail(log, 25));
-        }
-    }
-}
-
-impl Drop for MultiHostCluster {
-    fn drop(&mut self) {
-        for node in self.nodes.values_mut() {
-            node.process.start_kill();
-        }
-        process::kill_leftovers(&self.root);
-        if !self.passed {
-            self.print_logs();
-        }
-        if self.passed && !self.keep {
-            let agents = self.settings.agents.iter();
-            for agent in agents.filter(|_| self.settings.agent_disk.is_some()) {
-                drop(run_tool(&format!(
-                    "umount -l {}",
-                    self.root.join(host_of(agent)).display()
-                )));
+        if self.settings.agent_disk.is_some() && !self.processes.keeps_files {
+            self.processes.kill_all();
+            for agent in self.settings.agents {
+                let dir = self.processes.root().join(host_of(agent));
+                drop(run_tool(&format!("umount -l {}", dir.display())));
             }
-            // An exiting supervisor may still be writing. Any leftovers stay in the temporary
-            // directory.
-            drop(std::fs::remove_dir_all(&self.root));
-        } else {
-            eprintln!("the hosts' files are in {}", self.root.display());
         }
+        self.processes.finish();
     }
 }
 

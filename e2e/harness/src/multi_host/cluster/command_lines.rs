@@ -8,12 +8,12 @@ use crate::{TestError, TestResult};
 impl MultiHostCluster {
     /// Returns a node's data directory, `/var/lib/stoa` in the guide.
     pub(in crate::multi_host) fn data_dir(&self, name: &str) -> PathBuf {
-        self.root.join(host_of(name)).join(name)
+        self.processes.root().join(host_of(name)).join(name)
     }
 
     /// Returns the CA directory on the server's host, `/etc/stoa/pki` in the guide.
     pub(super) fn pki_dir(&self, server: &str) -> PathBuf {
-        self.root.join(host_of(server)).join("pki")
+        self.processes.root().join(host_of(server)).join("pki")
     }
 
     pub(in crate::multi_host) fn kubeconfig(&self, server: &str) -> PathBuf {

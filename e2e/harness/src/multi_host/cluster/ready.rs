@@ -63,7 +63,7 @@ impl MultiHostCluster {
     pub(in crate::multi_host) async fn wait_server_ready(&mut self, name: &str) -> TestResult<()> {
         let what = format!("server {name} to be ready");
         wait::until(&what, READY_TIMEOUT, async || {
-            self.node_mut(name)?.process.ensure_alive()?;
+            self.processes.get_mut(name)?.ensure_alive()?;
             self.ready_client(name).await.map(drop)
         })
         .await
@@ -75,7 +75,9 @@ impl MultiHostCluster {
     /// Fails on timeout.
     pub(in crate::multi_host) async fn wait_exited(&mut self, name: &str) -> TestResult<()> {
         wait::until(&format!("{name} to exit"), READY_TIMEOUT, async || {
-            error::ensure(self.node_mut(name)?.process.reap(), || "it runs".to_owned())
+            error::ensure(self.processes.get_mut(name)?.reap(), || {
+                "it runs".to_owned()
+            })
         })
         .await
     }
@@ -88,7 +90,7 @@ impl MultiHostCluster {
         for name in self.settings.agents {
             let what = format!("agent {name} to be Ready");
             wait::until(&what, READY_TIMEOUT, async || {
-                self.node_mut(name)?.process.ensure_alive()?;
+                self.processes.get_mut(name)?.ensure_alive()?;
                 self.check_agent_phase(name, AgentPhase::Ready).await
             })
             .await?;
