@@ -1,28 +1,26 @@
 //! An API server with its Mesos endpoint, and two tenants.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
-use stoa_apiserver::{Handle, Options, Service};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
-use super::{TIMEOUT, basic, send};
+use super::basic;
+use super::server::{TIMEOUT, TestServer, send};
 
 pub(crate) const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 pub(crate) const STOA: &str = "/apis/stoa.dev/v1";
 pub(crate) const FRAMEWORK_ROLE: &str = "stoa:mesos-frameworks";
 
 pub(crate) struct MesosTenantFixture {
-    pub(crate) handle: Handle,
     address: SocketAddr,
     _stop: DropGuard,
-    _dir: tempfile::TempDir,
+    pub(crate) server: TestServer,
 }
 
 /// A response that is being read.
@@ -61,42 +59,27 @@ impl MesosTenantFixture {
     /// Starts a cluster in which `team-a` and `team-b` each have an account `bot` that may run
     /// frameworks, and a login for it.
     pub(crate) async fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let loopback = "127.0.0.1:0".parse().unwrap();
-        let options = Options {
-            data_dir: dir.path().join("data"),
-            listen: loopback,
-            peer_listen: loopback,
-            ..Options::default()
-        };
-        let (service, handle) = Service::start(options).await.unwrap();
-        let stop = CancellationToken::new();
-        tokio::spawn(service.run(stop.clone()));
-        let mut leadership = handle.leadership();
-        let led = leadership.wait_for(|now| now.local);
-        drop(timeout(TIMEOUT, led).await.unwrap().unwrap());
-        let (acting, policy) = (handle.clone(), handle.clone());
+        let server = TestServer::start().await;
+        let context = server.master_context();
         let options = stoa_mesos_master::Options {
-            client: handle.client(),
-            impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
-            authorize: Arc::new(move |user, groups, verb, plural, object| {
-                policy.allows(user, groups, verb, plural, object)
-            }),
-            server: "s1".to_owned(),
+            client: context.client,
+            impersonate: context.impersonate,
+            authorize: context.authorize,
+            server: context.server,
             advertise: None,
             domain: None,
             zookeeper: None,
             console: None,
             tls: None,
         };
-        let listener = TcpListener::bind(loopback).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
+        let stop = server.shutdown.clone();
         tokio::spawn(stoa_mesos_master::serve(listener, options, stop.clone()));
         let cluster = Self {
-            handle,
             address,
             _stop: stop.drop_guard(),
-            _dir: dir,
+            server,
         };
         for team in ["team-a", "team-b"] {
             cluster.create("/api/v1/namespaces", &named(team)).await;
@@ -116,7 +99,7 @@ impl MesosTenantFixture {
     }
 
     pub(crate) async fn send(&self, method: &str, path: &str, body: &Value) -> Value {
-        send(&self.handle.client(), method, path, body).await
+        send(&self.server.handle.client(), method, path, body).await
     }
 
     pub(crate) async fn create(&self, path: &str, body: &Value) -> Value {

@@ -1,45 +1,31 @@
-//! Authentication against a real API server: principals, tokens and local programs.
+//! Callers of the Mesos API against a real API server. This file tests their authentication:
+//! principals, tokens and local programs.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod fixture;
+mod operator;
+mod server;
 mod tenants;
 
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderValue, Method, Request, StatusCode};
-use jiff::Timestamp;
+use http::{HeaderValue, Method, StatusCode};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::api::DeleteParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use stoa_apiserver::{Options, Service};
 use stoa_mesos_listener::MesosRequest;
 use stoa_mesos_listener::owner::{ConnectionOrigin, SocketOwner};
 use stoa_mesos_master::MasterContext;
 use stoa_mesos_master::auth::{MesosAuthenticator, MesosCaller};
-use tokio_util::sync::CancellationToken;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::server::{TIMEOUT, TestServer, send};
+
 const ACCOUNTS: &str = "/api/v1/namespaces/eng/serviceaccounts";
 const LOGIN: &str = "/api/v1/namespaces/eng/secrets/login";
-
-async fn send(client: &Client, method: &str, path: &str, body: &Value) -> Value {
-    let media = match method {
-        "PATCH" => "application/merge-patch+json",
-        _ => "application/json",
-    };
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header("Content-Type", media)
-        .body(body.to_string().into_bytes())
-        .unwrap();
-    client.request(request).await.unwrap()
-}
 
 /// Returns the user and groups that a client acts as.
 async fn whoami(client: &Client) -> Value {
@@ -120,34 +106,8 @@ impl AuthFixture {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_authenticate_by_principal_token_or_local_process() {
-    let dir = tempfile::tempdir().unwrap();
-    let loopback = "127.0.0.1:0".parse().unwrap();
-    let options = Options {
-        data_dir: dir.path().join("data"),
-        listen: loopback,
-        peer_listen: loopback,
-        ..Options::default()
-    };
-    let (service, handle) = Service::start(options).await.unwrap();
-    let stop = CancellationToken::new();
-    let served = tokio::spawn(service.run(stop.clone()));
-    let mut leadership = handle.leadership();
-    let led = leadership.wait_for(|now| now.local);
-    drop(tokio::time::timeout(TIMEOUT, led).await.unwrap().unwrap());
-
-    let (acting, policy) = (handle.clone(), handle.clone());
-    let context = MasterContext {
-        client: handle.client(),
-        impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
-        authorize: Arc::new(move |user, groups, verb, plural, object| {
-            policy.allows(user, groups, verb, plural, object)
-        }),
-        server: "s1".to_owned(),
-        address: loopback,
-        cluster: "c".to_owned(),
-        started: Timestamp::UNIX_EPOCH,
-        domain: None,
-    };
+    let server = TestServer::start().await;
+    let context = server.master_context();
     let fixture = AuthFixture {
         callers: MesosAuthenticator::new(&context),
         context,
@@ -158,12 +118,7 @@ async fn callers_authenticate_by_principal_token_or_local_process() {
     programs_with_wrong_credentials(&fixture).await;
 
     drop(fixture);
-    stop.cancel();
-    tokio::time::timeout(TIMEOUT, served)
-        .await
-        .unwrap()
-        .unwrap()
-        .unwrap();
+    server.stop().await;
 }
 
 async fn principals(fixture: &AuthFixture) {

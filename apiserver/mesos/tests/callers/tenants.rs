@@ -3,11 +3,11 @@
 
 use serde_json::{Value, json};
 
-use super::TIMEOUT;
 use super::fixture::{
     FRAMEWORK_ROLE, MesosTenantFixture, RBAC, STOA, authorization, code_of, core_path, login,
     login_header, named,
 };
+use super::server::TIMEOUT;
 
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
@@ -222,7 +222,14 @@ async fn a_tenants_role_creates_no_pool() {
     ];
     for (pool, code) in [("invented", 404), ("default", 200), ("batch", 200)] {
         let path = format!("{STOA}/resourcepools/{pool}");
-        let found = code_of(&cluster.handle.client(), "GET", &path, JSON, &Value::Null).await;
+        let found = code_of(
+            &cluster.server.handle.client(),
+            "GET",
+            &path,
+            JSON,
+            &Value::Null,
+        )
+        .await;
         assert_eq!(found, code, "{pool}");
     }
 }
@@ -421,6 +428,7 @@ async fn writing_a_credential_requires_permission_to_act_as_its_account() {
     cluster.create(&format!("{RBAC}/clusterroles"), &role).await;
     cluster.bind("team-b", "maker", "team-a").await;
     let maker = cluster
+        .server
         .handle
         .client_as("system:serviceaccount:team-a:bot", &[]);
     let (secrets, present) = (

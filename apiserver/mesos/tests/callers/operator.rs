@@ -1,23 +1,18 @@
 //! The operator API against a real API server: writes use the caller's permissions and are visible
 //! immediately.
-#![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, Method, Request};
+use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
-use jiff::Timestamp;
 use kube::Client;
 use serde_json::{Value, json};
-use stoa_apiserver::{Options, Service};
 use stoa_mesos_listener::{MesosBody, MesosRequest};
 use stoa_mesos_master::auth::MesosCaller;
-use stoa_mesos_master::{MasterContext, operator};
+use stoa_mesos_master::operator;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::server::{self, TIMEOUT, TestServer};
 
 /// An operator API client for one user.
 struct OperatorFixture {
@@ -98,17 +93,7 @@ async fn event_of(stream: &mut MesosBody, kind: &str) -> Value {
 }
 
 async fn send(client: &Client, method: &str, path: &str, body: &Value) -> Value {
-    let media = match method {
-        "PATCH" => "application/merge-patch+json",
-        _ => "application/json",
-    };
-    let request = Request::builder()
-        .method(method)
-        .uri(format!("/apis/stoa.dev/v1/{path}"))
-        .header("Content-Type", media)
-        .body(body.to_string().into_bytes())
-        .unwrap();
-    client.request(request).await.unwrap()
+    server::send(client, method, &format!("/apis/stoa.dev/v1/{path}"), body).await
 }
 
 fn object(kind: &str, name: &str, spec: &Value) -> Value {
@@ -117,43 +102,15 @@ fn object(kind: &str, name: &str, spec: &Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_see_and_change_the_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    let loopback = "127.0.0.1:0".parse().unwrap();
-    let options = Options {
-        data_dir: dir.path().join("data"),
-        listen: loopback,
-        peer_listen: loopback,
-        ..Options::default()
-    };
-    let (service, handle) = Service::start(options).await.unwrap();
-    let stop = CancellationToken::new();
-    let served = tokio::spawn(service.run(stop.clone()));
-    let mut leadership = handle.leadership();
-    let led = leadership.wait_for(|now| now.local);
-    drop(timeout(TIMEOUT, led).await.unwrap().unwrap());
-
-    let (acting, policy) = (handle.clone(), handle.clone());
-    let context = MasterContext {
-        client: handle.client(),
-        impersonate: Arc::new(move |name, groups| acting.client_as(name, groups)),
-        authorize: Arc::new(move |user, groups, verb, plural, object| {
-            policy.allows(user, groups, verb, plural, object)
-        }),
-        server: "s1".to_owned(),
-        address: "127.0.0.1:5050".parse().unwrap(),
-        cluster: "m1".to_owned(),
-        started: Timestamp::UNIX_EPOCH,
-        domain: None,
-    };
-    let context = operator::OperatorContext::new(context);
+    let server = TestServer::start().await;
+    let context = operator::OperatorContext::new(server.master_context());
     let operator = OperatorFixture::new(&context, "admin", "system:masters");
     let nobody = OperatorFixture::new(&context, "nobody", "nobodies");
     roles(&operator, &nobody).await;
     events(&operator, &nobody).await;
     agents(&operator).await;
 
-    stop.cancel();
-    timeout(TIMEOUT, served).await.unwrap().unwrap().unwrap();
+    server.stop().await;
 }
 
 async fn roles(operator: &OperatorFixture, nobody: &OperatorFixture) {
