@@ -5,9 +5,8 @@ use stoa_apiserver::pki::ClusterCa;
 use stoa_apiserver::{Options, ServerBootstrap, Service};
 use stoa_manifests::data_version::DataVersion;
 
-use crate::rig::{TIMEOUT, TestApiServer, raw};
+use crate::rig::{JSON, TIMEOUT, TestApiServer, raw};
 
-const JSON: (&str, &str) = ("content-type", "application/json");
 const ROTATION: &str = "/apis/stoa.dev/v1/authorities";
 const TOKENS: &str = "/apis/stoa.dev/v1/jointokens";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

@@ -8,10 +8,9 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 use stoa_apiserver::pki::{CertAndKey, kubeconfig};
 
-use crate::rig::{TestApiServer, raw, wait_until};
+use crate::rig::{JSON, TestApiServer, post, raw, wait_until};
 
 const PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-const JSON: (&str, &str) = ("content-type", "application/json");
 
 fn request(key: &KeyPair, name: &str, group: &str) -> String {
     let mut params = CertificateParams::default();
@@ -32,10 +31,6 @@ fn csr(name: &str, request: &str, usages: &[&str]) -> Value {
         },
         "status": {"conditions": [{"type": "Approved", "status": "True"}]},
     })
-}
-
-async fn post(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
-    raw(client, "POST", path, &[JSON], body.to_string()).await
 }
 
 async fn put(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {

@@ -6,9 +6,7 @@ use serde_json::{Value, json};
 use stoa_apiserver::pki::CertSubject;
 use stoa_manifests::kinds::{Agent, Framework, Task};
 
-use crate::rig::{TIMEOUT, TestApiServer, framework, heartbeat_body, raw, task, wait_until};
-
-const JSON: (&str, &str) = ("content-type", "application/json");
+use crate::rig::{JSON, TIMEOUT, TestApiServer, framework, heartbeat_body, raw, task, wait_until};
 
 fn parse<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()

@@ -10,10 +10,8 @@ use stoa_apiserver::pki::CertSubject;
 use stoa_manifests::wire::{ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
 
 use crate::logs::bind_task;
-use crate::rig::{TestApiServer, framework, raw, task};
+use crate::rig::{JSON, MERGE, TestApiServer, create, framework, raw, task};
 
-const JSON: (&str, &str) = ("content-type", "application/json");
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 const CONFIG: &str = "/apis/stoa.dev/v1/agents/a1/config";
 
@@ -25,12 +23,6 @@ rules:
 - {level: RequestResponse, resources: [{group: stoa.dev, resources: ['agents/config']}]}
 - {level: None}
 ";
-
-async fn create(admin: &kube::Client, path: &str, object: &Value) -> Value {
-    let (code, made) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
-    assert_eq!(code, 201, "{path}: {made}");
-    made
-}
 
 /// Creates a task that references the ConfigMap `c`, the Secret `s` and a missing one, and a Secret
 /// that it does not reference.

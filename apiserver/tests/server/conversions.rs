@@ -15,15 +15,12 @@ use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{APPLY, JSON, MERGE, TestApiServer, raw};
 use crate::watches::WatchLineReader;
 
 const V1: &str = "/apis/example.com/v1/namespaces/default/gates";
 const V2: &str = "/apis/example.com/v2/namespaces/default/gates";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const JSON: (&str, &str) = ("content-type", "application/json");
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
-const APPLY: (&str, &str) = ("content-type", "application/apply-patch+yaml");
 
 type CorruptResponse = fn(&mut Value);
 

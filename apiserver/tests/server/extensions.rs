@@ -16,9 +16,8 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::rig::{TestApiServer, now_s, raw, wait_until};
+use crate::rig::{JSON, TestApiServer, now_s, raw, wait_until};
 
-const JSON: (&str, &str) = ("content-type", "application/json");
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
 /// Serves JSON, and requires a certificate of `client_ca` if that is set. Returns its own certificate.

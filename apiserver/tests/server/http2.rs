@@ -10,10 +10,9 @@ use crate::frames::{
     block, frame, request,
 };
 use crate::raw_client::RawDialer;
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{JSON, TestApiServer, raw};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const JSON: (&str, &str) = ("content-type", "application/json");
 const ACK: u8 = 1;
 const REFUSED_STREAM: [u8; 4] = 7_u32.to_be_bytes();
 

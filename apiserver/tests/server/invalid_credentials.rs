@@ -10,9 +10,7 @@ use stoa_apiserver::pki::{CertAndKey, ClusterCa};
 use stoa_manifests::token::{JoinRole, JoinToken};
 
 use crate::revocations::{certificate, revoke};
-use crate::rig::{TestApiServer, now_s, raw};
-
-const JSON: (&str, &str) = ("content-type", "application/json");
+use crate::rig::{JSON, TestApiServer, create, now_s, raw};
 
 /// One request of every kind.
 const REQUESTS: [(&str, &str); 12] = [
@@ -38,12 +36,6 @@ async fn assert_rejected_everywhere(client: &kube::Client, context: &str, token:
         let (code, response) = raw(client, method, path, &headers, "{}").await;
         assert_eq!(code, 401, "{context}: {method} {path}: {response}");
     }
-}
-
-async fn create(admin: &kube::Client, path: &str, object: Value) -> Value {
-    let (code, response) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
-    assert_eq!(code, 201, "{path} {response}");
-    response
 }
 
 fn bootstrap(id: &str, ends_s: u64) -> Value {
@@ -86,7 +78,7 @@ async fn tokens_of_every_kind() {
     let now_s = now_s();
 
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let robot = create(&admin, accounts, json!({"metadata": {"name": "robot"}})).await;
+    let robot = create(&admin, accounts, &json!({"metadata": {"name": "robot"}})).await;
     let issuer = stoa_apiserver::authn::issuer::DEFAULT_URL;
     let claims = |jti: &str, ends_s: u64| {
         json!({
@@ -105,8 +97,8 @@ async fn tokens_of_every_kind() {
         ca.issue_token(JoinRole::Agent, (now_s - 900, ends_s), rng)
     };
     let secrets = "/api/v1/namespaces/kube-system/secrets";
-    create(&admin, secrets, bootstrap("aaaaaa", now_s - 60)).await;
-    create(&admin, secrets, bootstrap("bbbbbb", now_s + 600)).await;
+    create(&admin, secrets, &bootstrap("aaaaaa", now_s - 60)).await;
+    create(&admin, secrets, &bootstrap("bbbbbb", now_s + 600)).await;
     let lost = JoinToken::parse(&join(&ours, now_s + 600, 7)).unwrap();
     for (name, spec) in [
         ("boss", json!({"user": "boss"})),

@@ -5,10 +5,8 @@ use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 use stoa_apiserver::pki::{CertAndKey, ClusterCa, kubeconfig};
 
-use crate::rig::{TestApiServer, heartbeat_body, raw};
+use crate::rig::{JSON, MERGE, TestApiServer, heartbeat_body, raw};
 
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
-const JSON: (&str, &str) = ("content-type", "application/json");
 const AGENT: &str = "/apis/stoa.dev/v1/agents/a1";
 
 pub(crate) async fn join(server: &TestApiServer, client: &kube::Client, csr: &str) -> (u16, Value) {

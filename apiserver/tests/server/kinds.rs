@@ -3,21 +3,12 @@
 
 use serde_json::{Value, json};
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{APPLY, JSON, MERGE, TestApiServer, create, raw};
 use crate::watches::WatchLineReader;
 
-const JSON: (&str, &str) = ("content-type", "application/json");
 const STRATEGIC: (&str, &str) = ("content-type", "application/strategic-merge-patch+json");
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
-const APPLY: (&str, &str) = ("content-type", "application/apply-patch+yaml");
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-
-async fn created(client: &kube::Client, path: &str, body: &Value) -> Value {
-    let (code, made) = raw(client, "POST", path, &[JSON], body.to_string()).await;
-    assert_eq!(code, 201, "{made}");
-    made
-}
 
 /// `53/TCP 53/UDP`.
 fn ports(service: &Value) -> String {
@@ -37,7 +28,7 @@ async fn a_service_keeps_the_ports_that_nobody_removes() {
         port(80, "TCP", "c"),
     ];
     let service = json!({"metadata": {"name": "dns"}, "spec": {"ports": three}});
-    let made = created(&admin, &format!("{DEFAULT}/services"), &service).await;
+    let made = create(&admin, &format!("{DEFAULT}/services"), &service).await;
     assert_eq!(made["status"], json!({"loadBalancer": {}}));
     // What `kubectl edit` sends when the last port gets another name.
     let edit = json!({"spec": {
@@ -91,7 +82,7 @@ async fn a_deletion_responds_as_in_kubernetes() {
         if plural == "services" {
             object["spec"] = json!({"ports": [{"port": 80}]});
         }
-        created(&admin, &format!("{DEFAULT}/{plural}"), &object).await;
+        create(&admin, &format!("{DEFAULT}/{plural}"), &object).await;
         let path = format!("{DEFAULT}/{plural}/x");
         let (code, response) = raw(&admin, "DELETE", &path, &[], "").await;
         assert_eq!(
@@ -152,11 +143,11 @@ async fn deletion_events(watch: &mut WatchLineReader) -> Vec<String> {
 async fn a_watch_sees_each_step_of_deleting_a_definition() {
     let server = TestApiServer::start().await;
     let admin = server.admin().await;
-    created(&admin, DEFINITIONS, &definition()).await;
+    create(&admin, DEFINITIONS, &definition()).await;
     let foos = "/apis/example.com/v1/namespaces/default/foos";
     // A finalizer holds it until the watches have started.
     let held = json!({"metadata": {"name": "x", "finalizers": ["example.com/hold"]}});
-    created(&admin, foos, &held).await;
+    create(&admin, foos, &held).await;
     let path = format!("{DEFINITIONS}/foos.example.com");
     let (code, marked) = raw(&admin, "DELETE", &path, &[], "").await;
     assert_eq!(code, 200, "{marked}");
@@ -193,7 +184,7 @@ async fn a_watch_sees_each_step_of_deleting_a_definition() {
         deletion_events(&mut now).await.len() > 1,
         "it was still there"
     );
-    let again = created(&admin, DEFINITIONS, &definition()).await;
+    let again = create(&admin, DEFINITIONS, &definition()).await;
     assert_eq!(again["status"]["conditions"][1]["status"], "True");
     let (code, left) = raw(&admin, "GET", foos, &[], "").await;
     assert_eq!((code, &left["items"]), (200, &json!([])));
@@ -226,7 +217,7 @@ async fn a_status_write_sets_labels_and_annotations_only_of_built_in_kinds() {
     }
 
     let pools = "/apis/stoa.dev/v1/resourcepools";
-    created(
+    create(
         &client,
         pools,
         &json!({"metadata": {"name": "p"}, "spec": {}}),

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use stoa_apiserver::pki::CertSubject;
 
-use crate::rig::{TestApiServer, create_namespace, framework, raw, task};
+use crate::rig::{TestApiServer, create, create_namespace, framework, raw, task};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const TRANSACTIONS: &str = "/apis/stoa.dev/v1/transactions";
@@ -86,11 +86,6 @@ fn content_type(method: &str) -> &'static str {
         "PATCH" => "application/merge-patch+json",
         _ => "application/json",
     }
-}
-
-async fn create(admin: &kube::Client, path: &str, object: &Value) {
-    let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
-    assert_eq!(code, 201, "{path} {response}");
 }
 
 /// Defines two custom kinds: a namespaced one with all subresources, and a cluster-scoped one.

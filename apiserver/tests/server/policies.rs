@@ -6,17 +6,12 @@ use serde_json::{Value, json};
 use stoa_apiserver::AuditOptions;
 use stoa_apiserver::audit::AuditPolicy;
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{TestApiServer, create, raw};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-
-async fn create(admin: &kube::Client, path: &str, object: &Value) {
-    let (code, response) = raw(admin, "POST", path, &[], object.to_string()).await;
-    assert_eq!(code, 201, "{path} {response}");
-}
 
 /// Creates a policy on ConfigMaps, and a binding for it.
 async fn create_policy(admin: &kube::Client, name: &str, spec: Value, actions: Value) {

@@ -6,11 +6,10 @@ use serde_json::{Value, json};
 use stoa_apiserver::pki::{CertAndKey, CertSubject, ClusterCa};
 
 use crate::revocations::{certificate, revoke};
-use crate::rig::{TestApiServer, now_s, raw};
+use crate::rig::{JSON, TestApiServer, now_s, raw};
 use crate::watches::WatchLineReader;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
-const JSON: (&str, &str) = ("content-type", "application/json");
 const MAPS: &str = "/api/v1/namespaces/default/configmaps?watch=true&resourceVersion=0";
 
 pub(crate) async fn create(admin: &kube::Client, path: &str, object: Value) -> Value {

@@ -5,23 +5,12 @@ use stoa_apiserver::backup;
 use stoa_apiserver::pki::CertSubject;
 use stoa_manifests::token::JoinRole;
 
-use crate::rig::{TestApiServer, heartbeat_body, now_s, raw};
+use crate::rig::{TestApiServer, heartbeat_body, now_s, raw, send};
 use crate::snapshots::{download, restore_target};
 
 const AGENTS: &str = "/apis/stoa.dev/v1/agents";
 const REVOCATIONS: &str = "/apis/stoa.dev/v1/revocations";
 const STATE: &str = "/apis/stoa.dev/v1/recoverystates/cluster";
-
-async fn send(client: &kube::Client, method: &str, path: &str, body: &Value) -> Value {
-    let media = match method {
-        "PATCH" => "application/merge-patch+json",
-        _ => "application/json",
-    };
-    let headers = [("content-type", media)];
-    let (code, response) = raw(client, method, path, &headers, body.to_string()).await;
-    assert!(code < 300, "{method} {path}: {response}");
-    response
-}
 
 /// Sends a heartbeat of `a1` with a further field.
 async fn heartbeat(admin: &kube::Client, field: &str, value: &Value) -> Value {

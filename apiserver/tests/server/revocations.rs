@@ -9,10 +9,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use crate::raw_client::RawDialer;
-use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
+use crate::rig::{JSON, TIMEOUT, TestApiServer, now_s, raw};
 
 pub(crate) const PATH: &str = "/apis/stoa.dev/v1/revocations";
-const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Returns a client certificate for a user, issued `ago_s` seconds ago with this lifetime.
 pub(crate) fn certificate(ca: &ClusterCa, user: &str, ago_s: u64, lifetime_s: u64) -> CertAndKey {

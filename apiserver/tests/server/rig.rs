@@ -13,6 +13,10 @@ use tokio_util::sync::CancellationToken;
 /// The timeout for anything that must eventually happen.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
+pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
+pub(crate) const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
+pub(crate) const APPLY: (&str, &str) = ("content-type", "application/apply-patch+yaml");
+
 pub(crate) struct TestApiServer {
     pub(crate) handle: Handle,
     pub(crate) dir: TempDir,
@@ -204,6 +208,25 @@ pub(crate) async fn raw(
         code,
         serde_json::from_slice(&bytes).unwrap_or(Value::String(text)),
     )
+}
+
+pub(crate) async fn post(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
+    raw(client, "POST", path, &[JSON], body.to_string()).await
+}
+
+/// Posts an object, and expects a 201.
+pub(crate) async fn create(client: &kube::Client, path: &str, object: &Value) -> Value {
+    let (code, response) = post(client, path, object).await;
+    assert_eq!(code, 201, "{path}: {response}");
+    response
+}
+
+/// Sends JSON, which for a PATCH is a merge patch, and expects a success.
+pub(crate) async fn send(client: &kube::Client, method: &str, path: &str, body: &Value) -> Value {
+    let media = if method == "PATCH" { MERGE } else { JSON };
+    let (code, response) = raw(client, method, path, &[media], body.to_string()).await;
+    assert!(code < 300, "{method} {path}: {response}");
+    response
 }
 
 /// Waits until the object at the path satisfies the predicate.

@@ -6,16 +6,11 @@ use serde_json::{Value, json};
 use stoa_apiserver::pki::{CaRotation, CaRotationStage, CertAndKey, CertSubject};
 
 use crate::ca_and_join_tokens::wait_for_stage;
-use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
+use crate::rig::{TIMEOUT, TestApiServer, now_s, post, raw};
 
-const JSON: (&str, &str) = ("content-type", "application/json");
 const ROTATION: &str = "/apis/stoa.dev/v1/authorities";
 const AGENTS: &str = "/apis/stoa.dev/v1/agents";
 const JOIN: &str = "/apis/stoa.dev/v1/join";
-
-async fn post(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
-    raw(client, "POST", path, &[JSON], body.to_string()).await
-}
 
 async fn begin(server: &TestApiServer) {
     let admin = server.handle.client();

@@ -12,7 +12,7 @@ use stoa_apiserver::AuditOptions;
 use stoa_apiserver::audit::AuditPolicy;
 use stoa_apiserver::pki::CertSubject;
 
-use crate::rig::{TestApiServer, create_namespace, raw};
+use crate::rig::{MERGE, TestApiServer, create_namespace, raw};
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/b/tasks";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/b";
@@ -88,8 +88,6 @@ impl TenantFixture {
         self.bind(user, "Role", role).await;
     }
 }
-
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 
 #[track_caller]
 fn assert_refused((code, status): &(u16, Value), expected: u16, words: &str) {

@@ -7,20 +7,9 @@ use serde_json::{Value, json};
 use stoa_apiserver::authn::jws::Signer;
 use stoa_apiserver::pki::ClusterCa;
 
-use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
+use crate::rig::{JSON, TIMEOUT, TestApiServer, create, now_s, post, raw};
 
-const JSON: (&str, &str) = ("content-type", "application/json");
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
-
-async fn post(client: &kube::Client, path: &str, body: Value) -> (u16, Value) {
-    raw(client, "POST", path, &[JSON], body.to_string()).await
-}
-
-async fn created(client: &kube::Client, path: &str, body: Value) -> Value {
-    let (code, response) = post(client, path, body).await;
-    assert_eq!(code, 201, "{response}");
-    response
-}
 
 /// Returns the response that this token gets on an admin-only path. A 403 names the user.
 async fn whoami(client: &kube::Client, token: &str) -> (u16, String) {
@@ -38,7 +27,7 @@ fn account(name: &str) -> Value {
 
 async fn token(admin: &kube::Client, name: &str, spec: Value) -> Value {
     let path = format!("{ACCOUNTS}/{name}/token");
-    created(admin, &path, json!({ "spec": spec })).await
+    create(admin, &path, &json!({ "spec": spec })).await
 }
 
 fn text(response: &Value) -> &str {
@@ -83,10 +72,10 @@ async fn a_secret_keeps_a_token_for_an_account() {
     let server = TestApiServer::start().await;
     let (admin, anonymous) = (server.admin().await, server.anonymous().await);
     // The Secret may be created first, as when a file is applied.
-    created(&admin, SECRETS, token_secret("first", "robot")).await;
+    create(&admin, SECRETS, &token_secret("first", "robot")).await;
     let mut robot = account("robot");
     robot["secrets"] = json!([{"name": "first"}, {"name": "plain"}]);
-    let robot = created(&admin, ACCOUNTS, robot).await;
+    let robot = create(&admin, ACCOUNTS, &robot).await;
     let first = wait_for_secret(&admin, "first", |_, secret| {
         secret["data"]["token"].is_string()
     })
@@ -119,15 +108,15 @@ async fn a_secret_keeps_a_token_for_an_account() {
     // The account loses its reference to a deleted token Secret, but not to one of another type.
     let mut plain = token_secret("plain", "robot");
     plain["type"] = json!("Opaque");
-    created(&admin, SECRETS, plain).await;
+    create(&admin, SECRETS, &plain).await;
     let path = format!("{SECRETS}/plain");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
     let (_, robot) = raw(&admin, "GET", &format!("{ACCOUNTS}/robot"), &[], "").await;
     assert_eq!(robot["secrets"], json!([{"name": "plain"}]));
 
     // A Secret is deleted with its account, and so is one whose account does not exist.
-    created(&admin, SECRETS, token_secret("second", "robot")).await;
-    created(&admin, SECRETS, token_secret("stray", "nobody")).await;
+    create(&admin, SECRETS, &token_secret("second", "robot")).await;
+    create(&admin, SECRETS, &token_secret("stray", "nobody")).await;
     wait_for_secret(&admin, "second", |_, secret| {
         secret["data"]["token"].is_string()
     })
@@ -146,7 +135,7 @@ const ROBOT: &str = "system:serviceaccount:default:robot";
 async fn a_service_account_authenticates_until_it_is_deleted() {
     let server = TestApiServer::start().await;
     let (admin, anonymous) = (server.admin().await, server.anonymous().await);
-    created(&admin, ACCOUNTS, account("robot")).await;
+    create(&admin, ACCOUNTS, &account("robot")).await;
     let response = token(&admin, "robot", json!({})).await;
     assert_eq!(response["kind"], "TokenRequest");
     assert_eq!(response["spec"]["expirationSeconds"], 3600);
@@ -175,7 +164,7 @@ async fn a_service_account_authenticates_until_it_is_deleted() {
 
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
     assert_eq!(whoami(&anonymous, text(&response)).await.0, 401);
-    created(&admin, ACCOUNTS, account("robot")).await;
+    create(&admin, ACCOUNTS, &account("robot")).await;
     assert_eq!(
         whoami(&anonymous, text(&response)).await.0,
         401,
@@ -186,7 +175,7 @@ async fn a_service_account_authenticates_until_it_is_deleted() {
 
 async fn reviews(admin: &kube::Client, token: &str) {
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
-    let review = |spec: Value| async move { created(admin, path, json!({ "spec": spec })).await };
+    let review = |spec: Value| async move { create(admin, path, &json!({ "spec": spec })).await };
     let good = review(json!({"token": token})).await;
     assert_eq!(good["status"]["authenticated"], true);
     assert_eq!(good["status"]["user"]["username"], ROBOT);
@@ -202,10 +191,10 @@ async fn reviews(admin: &kube::Client, token: &str) {
         assert_eq!(bad["status"]["authenticated"], Value::Null);
         assert_eq!(bad["status"]["error"], "invalid bearer token");
     }
-    let (code, response) = post(admin, path, json!({"spec": {"audiences": ["x"]}})).await;
+    let (code, response) = post(admin, path, &json!({"spec": {"audiences": ["x"]}})).await;
     assert!(matches!(code, 400 | 422), "{response}");
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let own = created(admin, path, json!({})).await;
+    let own = create(admin, path, &json!({})).await;
     assert_eq!(own["status"]["userInfo"]["username"], "admin");
     assert_eq!(own["status"]["userInfo"]["groups"][0], "system:masters");
 }
@@ -214,13 +203,13 @@ async fn reviews(admin: &kube::Client, token: &str) {
 async fn a_bound_token_ends_with_its_secret() {
     let server = TestApiServer::start().await;
     let (admin, anonymous) = (server.admin().await, server.anonymous().await);
-    created(&admin, ACCOUNTS, account("robot")).await;
+    create(&admin, ACCOUNTS, &account("robot")).await;
     let path = format!("{ACCOUNTS}/robot/token");
     let reference = json!({"kind": "Secret", "apiVersion": "v1", "name": "s"});
     let (code, response) = post(
         &admin,
         &path,
-        json!({"spec": {"boundObjectRef": reference}}),
+        &json!({"spec": {"boundObjectRef": reference}}),
     )
     .await;
     assert_eq!(
@@ -228,10 +217,10 @@ async fn a_bound_token_ends_with_its_secret() {
         (404, &json!("secrets \"s\" not found"))
     );
     let secrets = "/api/v1/namespaces/default/secrets";
-    created(&admin, secrets, json!({"metadata": {"name": "s"}})).await;
+    create(&admin, secrets, &json!({"metadata": {"name": "s"}})).await;
     let other = json!({"kind": "Secret", "apiVersion": "v1", "name": "s", "uid": "other"});
     assert_eq!(
-        post(&admin, &path, json!({"spec": {"boundObjectRef": other}}))
+        post(&admin, &path, &json!({"spec": {"boundObjectRef": other}}))
             .await
             .0,
         409
@@ -249,7 +238,7 @@ async fn a_bound_token_ends_with_its_secret() {
     );
     assert_eq!(whoami(&anonymous, text(&response)).await.0, 401);
 
-    let (code, _) = post(&admin, &format!("{ACCOUNTS}/nobody/token"), json!({})).await;
+    let (code, _) = post(&admin, &format!("{ACCOUNTS}/nobody/token"), &json!({})).await;
     assert_eq!(code, 404);
     let (code, _) = raw(&admin, "GET", &path, &[], "").await;
     assert_eq!(code, 405);
@@ -280,7 +269,7 @@ fn claims(uid: &str, begins_s: u64, ends_s: u64) -> Value {
 async fn forged_and_expired_tokens_are_rejected() {
     let server = TestApiServer::start().await;
     let (admin, anonymous) = (server.admin().await, server.anonymous().await);
-    let robot = created(&admin, ACCOUNTS, account("robot")).await;
+    let robot = create(&admin, ACCOUNTS, &account("robot")).await;
     let uid = robot["metadata"]["uid"].as_str().unwrap();
     let ours = Signer::from_pkcs8(&server.ca().key_der().unwrap());
     let theirs = Signer::from_pkcs8(&ClusterCa::create(now_s()).unwrap().key_der().unwrap());
@@ -369,7 +358,7 @@ async fn static_and_bootstrap_tokens() {
             "usage-bootstrap-authentication": STANDARD.encode("true"),
         },
     });
-    created(&admin, secrets, secret).await;
+    create(&admin, secrets, &secret).await;
     let bootstrap = "abcdef.0123456789abcdef";
     for _ in 0..2 {
         let who = whoami(&anonymous, bootstrap).await;
@@ -385,7 +374,7 @@ async fn static_and_bootstrap_tokens() {
 #[tokio::test(flavor = "multi_thread")]
 async fn outsiders_verify_a_token_after_the_issuer_and_its_key_have_changed() {
     let server = TestApiServer::start().await;
-    created(&server.admin().await, ACCOUNTS, account("a")).await;
+    create(&server.admin().await, ACCOUNTS, &account("a")).await;
     let old = token(&server.admin().await, "a", json!({})).await;
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
     let server = TestApiServer::with_options(server.stop().await, |options| {
@@ -405,10 +394,10 @@ async fn outsiders_verify_a_token_after_the_issuer_and_its_key_have_changed() {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "Group", "name": "system:unauthenticated"}],
     });
-    created(
+    create(
         &admin,
         "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
-        binding,
+        &binding,
     )
     .await;
     for closed in [

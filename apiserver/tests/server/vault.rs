@@ -7,13 +7,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use stoa_apiserver::{Options, ServerStartError, Service};
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{JSON, MERGE, TestApiServer, raw};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const ONE: &str = "/api/v1/namespaces/default/secrets/s";
 const WORD: &str = "hunter2-is-no-password";
-const JSON: (&str, &str) = ("content-type", "application/json");
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 
 /// Returns true if the bytes contain the word in either of its unencrypted forms.
 fn contains_plaintext(bytes: &[u8]) -> bool {

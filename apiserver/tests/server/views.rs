@@ -4,24 +4,13 @@
 use serde_json::{Value, json};
 
 use crate::revocations::certificate;
-use crate::rig::{TestApiServer, create_namespace, framework, raw, task};
+use crate::rig::{TestApiServer, create_namespace, framework, raw, send, task};
 use crate::watches::WatchLineReader;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const STOA: &str = "/apis/stoa.dev/v1";
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-
-async fn send(client: &kube::Client, method: &str, path: &str, body: Value) -> Value {
-    let media = match method {
-        "PATCH" => "application/merge-patch+json",
-        _ => "application/json",
-    };
-    let headers = [("content-type", media)];
-    let (code, response) = raw(client, method, path, &headers, body.to_string()).await;
-    assert!(code < 300, "{path}: {response}");
-    response
-}
 
 async fn get(client: &kube::Client, path: &str) -> (u16, Value) {
     raw(client, "GET", path, &[], "").await
@@ -56,7 +45,7 @@ async fn write_maps(admin: &kube::Client, verb: &str, numbers: std::ops::Range<u
     let operations: Value = numbers.map(operation).collect();
     let body =
         json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": operations});
-    send(admin, "POST", &format!("{STOA}/transactions"), body).await;
+    send(admin, "POST", &format!("{STOA}/transactions"), &body).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,7 +64,7 @@ async fn a_view_follows_changes_and_catches_up_with_those_it_missed() {
         &admin,
         "PATCH",
         &format!("{MAPS}/m0"),
-        json!({"data": {"a": "b"}}),
+        &json!({"data": {"a": "b"}}),
     )
     .await;
     assert_eq!(summary(&pages.next().await.unwrap()), "3: m0 m2");
@@ -113,11 +102,11 @@ async fn a_view_of_a_custom_resource_ends_when_its_definition_changes() {
             "additionalPrinterColumns": [{"name": "Size", "type": "string", "jsonPath": ".size"}],
         }],
     }});
-    send(&admin, "POST", DEFINITIONS, definition.clone()).await;
+    send(&admin, "POST", DEFINITIONS, &definition).await;
     let disks = "/apis/example.com/v1/disks";
     for (name, size) in [("a", "1Ti"), ("b", "20Gi")] {
         let disk = json!({"apiVersion": "example.com/v1", "kind": "Disk", "metadata": {"name": name}, "size": size});
-        send(&admin, "POST", disks, disk).await;
+        send(&admin, "POST", disks, &disk).await;
     }
     let view = format!("{disks}?view=true&sortBy=Size");
     let mut pages = WatchLineReader::open(&admin, &format!("{view}&watch=true")).await;
@@ -130,14 +119,14 @@ async fn a_view_of_a_custom_resource_ends_when_its_definition_changes() {
         &admin,
         "PATCH",
         &path,
-        json!({"spec": {"versions": versions}}),
+        &json!({"spec": {"versions": versions}}),
     )
     .await;
     send(
         &admin,
         "PATCH",
         &format!("{disks}/a"),
-        json!({"size": "2Ti"}),
+        &json!({"size": "2Ti"}),
     )
     .await;
     assert_eq!(pages.next().await.unwrap()["object"]["code"], 503);
@@ -153,14 +142,14 @@ async fn two_namespaces() -> (TestApiServer, kube::Client, kube::Client) {
     create_namespace(&admin, "other").await;
     for namespace in ["default", "other"] {
         let place = format!("{STOA}/namespaces/{namespace}");
-        send(&admin, "POST", &format!("{place}/frameworks"), framework()).await;
-        send(&admin, "POST", &format!("{place}/tasks"), task(namespace)).await;
+        send(&admin, "POST", &format!("{place}/frameworks"), &framework()).await;
+        send(&admin, "POST", &format!("{place}/tasks"), &task(namespace)).await;
     }
     let binding = json!({
         "metadata": {"name": "jane"}, "roleRef": {"kind": "ClusterRole", "name": "view"},
         "subjects": [{"kind": "User", "name": "jane"}],
     });
-    send(&admin, "POST", BINDINGS, binding).await;
+    send(&admin, "POST", BINDINGS, &binding).await;
     let jane = server
         .with_pair(&certificate(&server.ca(), "jane", 60, 3600))
         .await;
@@ -225,7 +214,7 @@ async fn a_tenant_sees_its_namespace_for_as_long_as_it_has_the_role() {
             &admin,
             "POST",
             &format!("/api/v1/namespaces/{namespace}/events"),
-            event,
+            &event,
         )
         .await;
     }
@@ -242,12 +231,12 @@ async fn a_tenant_sees_its_namespace_for_as_long_as_it_has_the_role() {
         &admin,
         "DELETE",
         "/api/v1/namespaces/default/events/e",
-        json!({}),
+        &json!({}),
     )
     .await;
     assert_eq!(overview.next().await.unwrap(), json!({"events": []}));
 
-    send(&admin, "DELETE", &format!("{BINDINGS}/jane"), json!({})).await;
+    send(&admin, "DELETE", &format!("{BINDINGS}/jane"), &json!({})).await;
     assert_eq!(pages.next().await.unwrap()["object"]["code"], 403);
     assert_eq!((pages.next().await, overview.next().await), (None, None));
     server.stop().await;

@@ -6,11 +6,9 @@ use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
 use stoa_manifests::kinds::Framework;
 
-use crate::rig::{TIMEOUT, TestApiServer, framework, raw, task};
+use crate::rig::{JSON, MERGE, TIMEOUT, TestApiServer, framework, raw, task};
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
-const JSON: (&str, &str) = ("content-type", "application/json");
-const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 
 pub(crate) struct WatchLineReader(
     std::pin::Pin<Box<dyn futures::Stream<Item = std::io::Result<String>> + Send>>,

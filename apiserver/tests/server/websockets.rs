@@ -12,10 +12,9 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 use crate::raw_client::RawDialer;
 use crate::revocations::{certificate, revoke};
-use crate::rig::{TIMEOUT, TestApiServer, raw};
+use crate::rig::{TIMEOUT, TestApiServer, create, raw};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const JSON: (&str, &str) = ("content-type", "application/json");
 const HELLO: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
                      Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
@@ -71,11 +70,6 @@ impl TestWatchSocket {
     }
 }
 
-async fn create(admin: &kube::Client, path: &str, object: Value) {
-    let (code, response) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
-    assert_eq!(code, 201, "{response}");
-}
-
 fn named(event: &Value) -> (&str, &str) {
     (
         event["type"].as_str().unwrap(),
@@ -90,7 +84,7 @@ async fn events_come_one_by_one() {
     let dialer = RawDialer::for_subject(&server, &CertSubject::Admin);
     for name in ["a", "b"] {
         let map = json!({"metadata": {"name": name, "labels": {"t": "1"}}, "data": {"k": "ü\n"}});
-        create(&admin, MAPS, map).await;
+        create(&admin, MAPS, &map).await;
     }
     let path = format!("{MAPS}?watch=true&labelSelector=t%3D1");
     let mut socket = TestWatchSocket::open(&dialer, &path).await;
@@ -166,7 +160,7 @@ async fn a_websocket_requires_the_watch_permission() {
         "subjects": [{"kind": "User", "name": "jane"}],
     });
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
-    create(&admin, bindings, binding).await;
+    create(&admin, bindings, &binding).await;
     let mut socket = TestWatchSocket::open(&jane, &path).await;
     revoke(&admin, "jane", json!({"user": "jane"})).await;
     let event = socket.event().await;
