@@ -1,20 +1,14 @@
 //! Two versions of a kind that differ, and a webhook over real HTTPS that converts between them:
 //! `v1` has `spec.host` and `spec.port`, `v2` has `spec.address`.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use rustls::ServerConfig;
-use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
+use crate::https_server::{listen, serve};
 use crate::rig::{APPLY, JSON, MERGE, TestApiServer, raw};
 use crate::watches::WatchLineReader;
 
@@ -62,7 +56,7 @@ fn convert(mut object: Value, to: &str) -> Value {
 }
 
 impl ConversionWebhookServer {
-    fn respond(&self, body: &[u8]) -> Vec<u8> {
+    fn respond(&self, body: &[u8]) -> Value {
         let review: Value = serde_json::from_slice(body).unwrap();
         let request = &review["request"];
         let to = request["desiredAPIVersion"].as_str().unwrap();
@@ -77,53 +71,22 @@ impl ConversionWebhookServer {
         if let Some(spoil) = state.spoil {
             spoil(&mut response);
         }
-        response.to_string().into()
+        response
     }
 
     async fn start() -> Self {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
-            .unwrap();
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let converter = Self {
-            url: format!(
-                "https://localhost:{}/convert",
-                listener.local_addr().unwrap().port()
-            ),
-            ca_bundle: STANDARD.encode(made.cert.pem()),
+        let (listener, port) = listen().await;
+        let mut converter = Self {
+            url: format!("https://localhost:{port}/convert"),
+            ca_bundle: String::new(),
             state: Arc::default(),
         };
         let served = converter.clone();
-        tokio::spawn(async move {
-            loop {
-                let (socket, _) = listener.accept().await.unwrap();
-                tokio::spawn(served.clone().serve(acceptor.clone(), socket));
-            }
+        let certificate = serve(listener, None, move |request| {
+            served.respond(request.body())
         });
+        converter.ca_bundle = STANDARD.encode(certificate);
         converter
-    }
-
-    async fn serve(self, acceptor: tokio_rustls::TlsAcceptor, socket: tokio::net::TcpStream) {
-        let Ok(stream) = acceptor.accept(socket).await else {
-            return;
-        };
-        let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-            let this = self.clone();
-            async move {
-                let body = request.into_body().collect().await.unwrap().to_bytes();
-                let response = Full::new(Bytes::from(this.respond(&body)));
-                Ok::<_, Infallible>(hyper::Response::new(response))
-            }
-        });
-        let http = hyper::server::conn::http1::Builder::new();
-        let _ended = http.serve_connection(TokioIo::new(stream), service).await;
     }
 
     fn received(&self) -> Vec<(String, usize)> {

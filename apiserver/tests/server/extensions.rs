@@ -1,76 +1,14 @@
 //! An extension server behind an APIService, and an OpenID Connect provider, both over real HTTPS.
 
-use std::convert::Infallible;
-use std::sync::Arc;
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper_util::rt::TokioIo;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
+use crate::https_server::{listen, serve};
 use crate::rig::{JSON, TestApiServer, now_s, raw, wait_until};
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-
-/// Serves JSON, and requires a certificate of `client_ca` if that is set. Returns its own certificate.
-fn serve(
-    listener: TcpListener,
-    client_ca: Option<&str>,
-    respond: impl Fn(&http::Request<Incoming>) -> Value + Send + Sync + 'static,
-) -> String {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let clients = client_ca.map_or_else(WebPkiClientVerifier::no_client_auth, |pem| {
-        let mut roots = RootCertStore::empty();
-        roots
-            .add(CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())
-            .unwrap();
-        WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
-            .build()
-            .unwrap()
-    });
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let tls = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap();
-    let tls = tls
-        .with_client_cert_verifier(clients)
-        .with_single_cert(vec![made.cert.der().clone()], key.into());
-    let (acceptor, respond) = (
-        tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap())),
-        Arc::new(respond),
-    );
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await
-            && let Ok(stream) = acceptor.accept(stream).await
-        {
-            let respond = Arc::clone(&respond);
-            let service = hyper::service::service_fn(move |request| {
-                let body = Full::<Bytes>::from(respond(&request).to_string());
-                std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
-            });
-            tokio::spawn(
-                hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service),
-            );
-        }
-    });
-    made.cert.pem()
-}
-
-async fn listen() -> (TcpListener, u16) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    (listener, port)
-}
 
 async fn register(admin: &kube::Client, group: &str, port: u16, status: &str) {
     let service = json!({"namespace": "default", "name": "extension", "port": port});

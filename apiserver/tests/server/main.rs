@@ -20,6 +20,7 @@ mod fair_queueing;
 mod frames;
 mod hostile;
 mod http2;
+mod https_server;
 mod invalid_credentials;
 mod joins;
 mod kinds;
