@@ -30,8 +30,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from isolation import run_isolated
 from local_cluster import Json, wait
-from process_cluster import AGENTS, SERVERS, ProcessCluster, run_isolated
+from process_cluster import AGENTS, SERVERS, ProcessCluster
 
 TENANT = ("--as", "ann", "-n", "lab")
 SLOTS = 4

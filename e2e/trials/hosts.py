@@ -5,7 +5,8 @@ import sys
 import time
 from collections.abc import Callable
 
-from restore import ROOT, sh
+from isolation import sh
+from restore import ROOT
 
 WAIT_S = 180
 
@@ -30,7 +31,7 @@ def manual_example(page: str, section: str) -> str:
 
 def create_network() -> None:
     """The trial itself gets the address 10.0.0.254."""
-    sh("""ip link set lo up; mount -t tmpfs none /run
+    sh("""mount -t tmpfs none /run
         ip link add br0 address 02:00:00:00:00:01 up type bridge; ip address add 10.0.0.254/24 dev br0""")
 
 

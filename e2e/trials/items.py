@@ -19,9 +19,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from arrays import TENANT, FaultyCluster
+from isolation import run_isolated
 from local_cluster import wait
 from pipelines import PACKAGE
-from process_cluster import AGENTS, SERVERS, run_isolated
+from process_cluster import AGENTS, SERVERS
 
 NAMES = ["a b", "it's", '"q"', "$(touch x)", "-n", "ü日本", "{}", "=1+1", "*", "a\nb", "a>b", "$(HOME)", "\\", "\t"]
 BROKEN = "broken\n"

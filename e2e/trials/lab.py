@@ -18,7 +18,7 @@ import sys
 from pathlib import Path
 
 from hosts import boot_host, check, create_network, manual_example, wait
-from restore import attempt, main, sh
+from isolation import attempt, main, sh
 
 AGENTS = {"h4": "10.0.0.4", "h5": "10.0.0.5"}
 USERS = {"ann": 20501, "bob": 20502}

@@ -1,21 +1,12 @@
 """Three servers and two agents as separate processes, on fixed ports in namespaces of their own."""
 import subprocess
-import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
 
 from local_cluster import Cluster, Json, wait
 
 SERVERS = {f"s{n}": f"127.0.0.{n}" for n in (1, 2, 3)}
 AGENTS = {"a1": 5051, "a2": 5052}
-
-
-def run_isolated() -> NoReturn:
-    """Runs this script again with `--isolated`, in new network, mount and PID namespaces."""
-    # The shell is process 1, so every process ends with it.
-    unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", 'ip link set lo up; "$@"; exit', "-"]
-    sys.exit(subprocess.call([*unshare, sys.executable, "-B", *sys.argv, "--isolated"]))
 
 
 class ProcessCluster(Cluster):

@@ -20,8 +20,9 @@ from pathlib import Path
 from urllib.parse import quote
 
 from hosts import boot_host, check, create_network, manual_example, wait
+from isolation import attempt, main, sh
 from local_cluster import IMAGE_SCRIPT, Json
-from restore import ROOT, attempt, main, sh
+from restore import ROOT
 
 AGENTS = {"m4": "10.0.0.4", "m5": "10.0.0.5"}
 KUBELET_PAGES = ["/metrics", "/metrics/cadvisor", "/metrics/probes", "/metrics/slis"]

@@ -11,13 +11,11 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import sys
-import tempfile
 import threading
-from collections.abc import Callable
 from pathlib import Path
 
+from isolation import attempt, main, sh
 from local_cluster import IMAGE_SCRIPT, Json, container, wait
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -28,16 +26,6 @@ case $1 in
   stop) while kill $(cat $HOST.pid) 2>/dev/null; do sleep 0.1; done ;;
 esac
 """
-
-
-def sh(script: str, stdin: str = "") -> str:
-    return subprocess.check_output(["bash", "-eo", "pipefail", "-c", script], input=stdin, text=True, timeout=300)
-
-
-def attempt(script: str) -> str:
-    """Returns the output, which is empty after a failure."""
-    done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False)
-    return "" if done.returncode else done.stdout.strip()
 
 
 def code_blocks(page: str, section: str) -> list[str]:
@@ -195,7 +183,7 @@ def scenario() -> None:
 
 
 def run_isolated() -> None:
-    sh("ip link set lo up; for dir in /run /var/log /var/lib; do mount -t tmpfs none $dir; done")
+    sh("for dir in /run /var/log /var/lib; do mount -t tmpfs none $dir; done")
     sh("ip link add eth0 up type bridge")
     for ip in SERVERS.values():
         sh(f"ip address add {ip}/24 dev eth0")
@@ -207,27 +195,6 @@ def run_isolated() -> None:
         scenario()
     finally:
         attempt("while kill $(cat agent.pid); do sleep 0.5; done; stoa agent reset --data-dir agent")
-
-
-def main(trial: Callable[[], None], usage: str) -> None:
-    """Runs this program again in namespaces and a directory of its own, and there calls `trial`."""
-    if len(sys.argv) != 2:
-        sys.exit(usage)
-    if sys.argv[1] == "--isolated":
-        trial()
-        return
-    stoa = sys.argv[1]
-    directory = Path(tempfile.mkdtemp(prefix="stoa-restore-"))
-    directory.chmod(0o755)
-    (directory / "stoa").symlink_to(Path(stoa).resolve())
-    env = {"PATH": f"{directory}:{os.environ['PATH']}", "HOME": str(directory), "KUBECONFIG": "s1/kubeconfig"}
-    env |= {"PGUSER": "web", "PGDATABASE": "postgres"}
-    env |= {name: os.environ[name] for name in ["YEARS", "LAB_PYTHON"] if name in os.environ}
-    # The shell is process 1, and reaps the stopped servers.
-    unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", '"$@"; exit', "-"]
-    if subprocess.call([*unshare, sys.executable, "-B", os.path.abspath(sys.argv[0]), "--isolated"], cwd=directory, env=env):
-        sys.exit(f"failed; the logs are in {directory}")
-    shutil.rmtree(directory)
 
 
 if __name__ == "__main__":

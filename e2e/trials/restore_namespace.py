@@ -14,16 +14,15 @@ import sys
 import time
 from pathlib import Path
 
+from hosts import create_network
+from isolation import attempt, main, sh
 from local_cluster import IMAGE_SCRIPT, wait
 from restore import (
     ROOT,
-    attempt,
     build_image,
     code_blocks,
     join_token,
-    main,
     postgres_dir,
-    sh,
     wait_for_voter,
 )
 
@@ -169,8 +168,7 @@ def scenario(hosts: Hosts) -> None:
 
 
 def run_isolated() -> None:
-    sh("""ip link set lo up; mount -t tmpfs none /run
-        ip link add br0 address 02:00:00:00:00:01 up type bridge; ip address add 10.0.0.254/24 dev br0""")
+    create_network()
     try:
         scenario(Hosts())
     finally:

@@ -10,17 +10,16 @@ Needs root, and Debian's slurm-wlm. It runs in namespaces of its own.
 import json
 import math
 import os
-import shutil
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+import isolation
 from local_cluster import Json, wait
 
 HOSTS, HOST_CPUS = 4, 32
@@ -178,7 +177,7 @@ def time_dependants() -> None:
 
 def start_clusters() -> None:
     Path("slurm.conf").write_text(SLURM_CONF)
-    sh("""ip link set lo up; for dir in /run /var/log /var/lib; do mount -t tmpfs none $dir; done
+    sh("""for dir in /run /var/log /var/lib; do mount -t tmpfs none $dir; done
         ip link add eth0 up type bridge; ip address add 10.0.0.1/24 dev eth0; ip route add default dev eth0
         hostname localhost; mkdir slurmctld /var/lib/slurmctld; mount --bind slurmctld /var/lib/slurmctld
         slurmctld -D >slurmctld.log 2>&1 &
@@ -216,17 +215,7 @@ def run_isolated(mode: str, *trace: str) -> None:
 
 
 def isolate(stoa: str, *arguments: str) -> None:
-    """Runs this program again with `--isolated` and the arguments, in namespaces and a directory of its own."""
-    directory = Path(tempfile.mkdtemp(prefix="stoa-slurm-"))
-    (directory / "stoa-bin").mkdir()
-    (directory / "stoa-bin/stoa").symlink_to(Path(stoa).resolve())
-    env = {"PATH": f"{directory}/stoa-bin:{os.environ['PATH']}", "HOME": str(directory)}
-    env |= {"KUBECONFIG": "s1/kubeconfig", "SLURM_CONF": f"{directory}/slurm.conf"}
-    unshare = ["unshare", "-nmpuf", "--kill-child", "--mount-proc", "bash", "-c", '"$@"; exit', "-"]
-    command = [*unshare, sys.executable, "-Bu", os.path.abspath(sys.argv[0]), "--isolated", *arguments]
-    if subprocess.call(command, cwd=directory, env=env):
-        sys.exit(f"failed; the logs are in {directory}")
-    shutil.rmtree(directory)
+    isolation.isolate(stoa, [*arguments], lambda directory: {"SLURM_CONF": f"{directory}/slurm.conf"}, link="stoa-bin/stoa")
 
 
 if __name__ == "__main__":

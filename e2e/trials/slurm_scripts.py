@@ -33,9 +33,9 @@ from dataclasses import dataclass, field
 from enum import Enum
 from pathlib import Path
 
+from isolation import attempt
 from lab import FAKE_GPUS
 from local_cluster import wait
-from restore import attempt
 from slurm import DAEMONS_CONF, isolate, sh
 
 SCRIPTS = Path(__file__).resolve().with_suffix("")
@@ -295,7 +295,7 @@ def create_host() -> None:
     """Slurm is configured as at a site, so that its commands would work in Stoa's jobs too."""
     Path("slurm.conf").write_text(SLURM_CONF)
     Path("gres.conf").write_text(GRES_CONF)
-    sh(f"""ip link set lo up; ip link add eth0 up type bridge; ip address add 10.0.0.1/24 dev eth0
+    sh(f"""ip link add eth0 up type bridge; ip address add 10.0.0.1/24 dev eth0
         ip route add default dev eth0; hostname {HOST}; chmod 755 .
         for dir in /run /var/log /var/lib /etc/slurm; do mount -t tmpfs -o mode=755 none $dir; done
         cp slurm.conf gres.conf /etc/slurm; mkdir /var/lib/slurmctld

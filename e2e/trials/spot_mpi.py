@@ -9,15 +9,14 @@ Needs root, and MPICH's mpicc and mpiexec. It runs in namespaces of its own, and
 import http.client
 import json
 import os
-import shutil
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import urllib.request
 from pathlib import Path
 
+from isolation import main
 from local_cluster import Json, wait
 
 RANKS, STEPS, NOTICE_S, MODULUS = 3, 300, 120, 1_000_003
@@ -114,8 +113,8 @@ def get(what: str, path: str) -> str:
 
 def pod(cpus: str, script: str, **fields: Json) -> Json:
     command = ["sh", "-ec", f"cd '{Path.cwd()}'; export PATH='{os.environ['PATH']}'\n{script}"]
-    main = {"name": "main", "command": command, "resources": {"requests": {"cpu": cpus}}, **fields}
-    return {"runtimeClassName": "process", "terminationGracePeriodSeconds": 10, "containers": [main]}
+    container = {"name": "main", "command": command, "resources": {"requests": {"cpu": cpus}}, **fields}
+    return {"runtimeClassName": "process", "terminationGracePeriodSeconds": 10, "containers": [container]}
 
 
 def runs() -> list[list[str]]:
@@ -232,7 +231,7 @@ def scenario() -> bool:
 
 
 def run_isolated() -> None:
-    sh("""ip link set lo up; for dir in /run /var/log /var/lib; do mount -t tmpfs none $dir; done
+    sh("""for dir in /run /var/log /var/lib; do mount -t tmpfs none $dir; done
         ip link add eth0 up address 02:00:00:00:00:01 type bridge; ip address add 10.0.0.1/24 dev eth0
         ip route add default dev eth0; mkdir hosts; touch runs; echo 0 1 >checkpoint
         echo 'hosts: files' >nsswitch.conf; mount --bind nsswitch.conf /etc/nsswitch.conf""")
@@ -248,23 +247,5 @@ def run_isolated() -> None:
             for name in $(ls hosts); do STOA_NAME=$name sh host.sh stop; done; stoa agent reset --data-dir client""")
 
 
-def main(stoa: str) -> None:
-    directory = Path(tempfile.mkdtemp(prefix="stoa-mpi-"))
-    (directory / "stoa").symlink_to(Path(stoa).resolve())
-    env = {"PATH": f"{directory}:{os.environ['PATH']}", "HOME": str(directory), "KUBECONFIG": "s1/kubeconfig"}
-    env |= {name: value for name, value in os.environ.items() if name.startswith("MPICH_")}
-    # The shell is process 1, and reaps the killed hosts.
-    unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", '"$@"; exit', "-"]
-    command = [*unshare, sys.executable, "-Bu", str(Path(__file__).resolve()), "--isolated"]
-    if subprocess.call(command, cwd=directory, env=env):
-        sys.exit(f"failed; the logs are in {directory}")
-    shutil.rmtree(directory)
-
-
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    if sys.argv[1] == "--isolated":
-        run_isolated()
-    else:
-        main(sys.argv[1])
+    main(run_isolated, __doc__)

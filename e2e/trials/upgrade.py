@@ -24,9 +24,10 @@ from pathlib import Path
 from threading import Event, Thread
 
 import soak
+from isolation import run_isolated
 from local_cluster import Cluster, Json, container, wait
 from mesos_client import MesosClient, scalars
-from process_cluster import AGENTS, SERVERS, ProcessCluster, run_isolated
+from process_cluster import AGENTS, SERVERS, ProcessCluster
 
 # No other process sleeps for this long.
 LONG_COMMAND = "sleep 86401"

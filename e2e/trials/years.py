@@ -26,8 +26,9 @@ from datetime import datetime
 from pathlib import Path
 
 from hosts import boot_host, create_network, wait
+from isolation import attempt, main, sh
 from local_cluster import IMAGE_SCRIPT, Json
-from restore import attempt, code_blocks, main, sh
+from restore import code_blocks
 from restore_namespace import prepare_nightly_backup
 
 JUMP_DAYS = 25
