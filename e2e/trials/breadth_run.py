@@ -1,13 +1,11 @@
 """One cluster of breadth.py, and the measurement of one operation on it."""
 import argparse
 import asyncio
-import base64
 import json
 import os
 import random
 import shlex
 import socket
-import ssl
 import string
 import subprocess
 import sys
@@ -21,7 +19,13 @@ from pathlib import Path
 from threading import Thread
 from typing import NamedTuple
 
-from local_cluster import Cluster, Json, kubeconfig_field, local_cluster
+from local_cluster import (
+    Cluster,
+    Json,
+    connect,
+    local_cluster,
+    server_address,
+)
 
 USUAL, LARGE = 1, 10
 FAR = ", far"
@@ -163,14 +167,7 @@ class Run:
                 return
 
     def connect(self) -> HTTPSConnection:
-        def decoded(name: str) -> str:
-            return base64.b64decode(kubeconfig_field(self.kubeconfig, f"{name}-data")).decode()
-
-        self.write("client.pem", decoded("client-certificate") + decoded("client-key"))
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        tls.load_verify_locations(cadata=decoded("certificate-authority"))
-        tls.load_cert_chain(self.directory / "client.pem")
-        return HTTPSConnection(server_address(self.kubeconfig), context=tls, timeout=self.args.timeout)
+        return connect(self.kubeconfig, self.args.timeout)
 
     def request(self, name: str, connection: HTTPConnection, path: str, body: str | None = None, **headers: str) -> None:
         """Times a request, and drops the response."""
@@ -207,10 +204,6 @@ class Run:
 def cpu_s(pid: int) -> float:
     # This is the id that clock_getcpuclockid(3) returns. /proc has only hundredths of a second.
     return time.clock_gettime((~pid << 3) | 2) if pid else 0
-
-
-def server_address(kubeconfig: Path) -> str:
-    return kubeconfig_field(kubeconfig, "server").removeprefix("https://")
 
 
 async def forward_late(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

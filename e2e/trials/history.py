@@ -8,16 +8,19 @@ The tenant has the default quota, unless --quota is given. Its Tasks must stay w
 (docs/reference/history.md).
 """
 import argparse
-import base64
-import http.client
+import http
 import json
-import ssl
 import sys
 import time
 from collections import deque
-from urllib.parse import urlsplit
 
-from local_cluster import Cluster, Json, container, kubeconfig_field, local_cluster
+from local_cluster import (
+    Cluster,
+    Json,
+    connect,
+    container,
+    local_cluster,
+)
 
 TENANT = "lab"
 USER = "ana"
@@ -33,18 +36,7 @@ class TenantClient:
     """One connection on behalf of the tenant's user."""
 
     def __init__(self, cluster: Cluster) -> None:
-        kubeconfig = cluster.directory / "stoa-data/kubeconfig"
-
-        def pem(field: str) -> str:
-            return base64.b64decode(kubeconfig_field(kubeconfig, field)).decode()
-
-        identity = cluster.directory / "admin.pem"
-        identity.touch(mode=0o600)
-        identity.write_text(pem("client-certificate-data") + pem("client-key-data"))
-        context = ssl.create_default_context(cadata=pem("certificate-authority-data"))
-        context.load_cert_chain(identity)
-        address = urlsplit(kubeconfig_field(kubeconfig, "server")).netloc
-        self.connection = http.client.HTTPSConnection(address, context=context)
+        self.connection = connect(cluster.directory / "stoa-data/kubeconfig")
 
     def request(self, path: str, body: bytes | None = None) -> Json:
         headers = {"Impersonate-User": USER, "Content-Type": "application/json"}

@@ -1,13 +1,16 @@
 """Starts the clusters of the trials and of `kubectl_lines`, and reads their processes."""
+import base64
 import json
 import os
 import re
+import ssl
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +71,24 @@ def wait(condition: Callable[[], object]) -> None:
 def kubeconfig_field(kubeconfig: Path, name: str) -> str:
     found = re.search(rf'\b{name}"?: *"?([^\s",}}]+)', kubeconfig.read_text())
     return found[1] if found else sys.exit(f"{kubeconfig} has no {name}")
+
+
+def server_address(kubeconfig: Path) -> str:
+    return kubeconfig_field(kubeconfig, "server").removeprefix("https://")
+
+
+def connect(kubeconfig: Path, timeout_s: float | None = None) -> HTTPSConnection:
+    """Returns a connection to the API, with the kubeconfig's client certificate."""
+
+    def pem(name: str) -> str:
+        return base64.b64decode(kubeconfig_field(kubeconfig, f"{name}-data")).decode()
+
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.load_verify_locations(cadata=pem("certificate-authority"))
+    with tempfile.NamedTemporaryFile("w") as identity:
+        print(pem("client-certificate"), pem("client-key"), sep="", file=identity, flush=True)
+        tls.load_cert_chain(identity.name)
+    return HTTPSConnection(server_address(kubeconfig), context=tls, timeout=timeout_s)
 
 
 def cpu_ticks() -> tuple[int, int]:

@@ -4,11 +4,8 @@
 One server, so that no other replica hides a delay, and one client that patches ConfigMaps of 1 KB without a pause.
 """
 import argparse
-import http.client
 import json
 import os
-import re
-import ssl
 import statistics
 import sys
 import time
@@ -16,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from local_cluster import local_cluster
+from local_cluster import connect, local_cluster
 
 PATH = "/api/v1/namespaces/default/configmaps"
 LOADERS = 16
@@ -24,10 +21,7 @@ LOADERS = 16
 
 class Client:
     def __init__(self, data_dir: Path) -> None:
-        tls = ssl.create_default_context(cafile=data_dir / "pki/ca.crt")
-        tls.load_cert_chain(data_dir / "pki/admin.crt", data_dir / "pki/admin.key")
-        address = re.findall(r"https://([\w.:]+)", (data_dir / "kubeconfig").read_text())[0]
-        self.connection = http.client.HTTPSConnection(address, context=tls, timeout=60)
+        self.connection = connect(data_dir.parent / "kubeconfig", 60)
 
     def write(self, method: str, path: str, body: object) -> None:
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"

@@ -5,11 +5,9 @@ Each run has a new cluster of one server and three real agents. The costs count 
 acknowledged status update. Prints the medians for each binary and path.
 """
 import argparse
-import base64
 import json
 import os
 import re
-import ssl
 import statistics
 import subprocess
 import sys
@@ -17,12 +15,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from http import HTTPStatus
-from http.client import HTTPException, HTTPResponse, HTTPSConnection
+from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Thread
 
-from local_cluster import Cluster, Json, kubeconfig_field, local_cluster
+from local_cluster import Cluster, Json, connect, local_cluster
 from mesos_client import MesosClient, scalars
 
 OBJECTS = "/apis/stoa.dev/v1/namespaces/default"
@@ -45,25 +43,12 @@ class Server:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         data = cluster.directory / "stoa-data"
-        kubeconfig = data / "kubeconfig"
-
-        def decoded(name: str) -> str:
-            return base64.b64decode(kubeconfig_field(kubeconfig, f"{name}-data")).decode()
-
-        identity = cluster.directory / "client.pem"
-        identity.write_text(decoded("client-certificate") + decoded("client-key"))
-        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.tls.load_verify_locations(cadata=decoded("certificate-authority"))
-        self.tls.load_cert_chain(identity)
-        self.address = kubeconfig_field(kubeconfig, "server").removeprefix("https://")
+        self.kubeconfig = data / "kubeconfig"
         parent = (data / "pid").read_text().split()[0]
         self.pid = int(subprocess.check_output(["pgrep", "--parent", parent, "--full", " server "]))
 
-    def connect(self) -> HTTPSConnection:
-        return HTTPSConnection(self.address, context=self.tls, timeout=TIMEOUT_S)
-
     def get(self, path: str) -> HTTPResponse:
-        connection = self.connect()
+        connection = connect(self.kubeconfig, TIMEOUT_S)
         connection.request("GET", path)
         return connection.getresponse()
 
@@ -93,7 +78,7 @@ def run_accepted(server: Server, waiting: list[str], command: str) -> Iterator[s
         manifest = {"apiVersion": "stoa.dev/v1", "kind": kind, "metadata": {"name": "cost"}, "spec": fields}
         server.cluster.stoa("create", "-f", "-", manifest=manifest)
     spec = {"command": ["sh", "-c", command], "resources": {"cpus": "0.01", "mem": "32Mi"}}
-    connection = server.connect()
+    connection = connect(server.kubeconfig, TIMEOUT_S)
     for event in server.watch("offers", "tasks"):
         seen = event["object"]
         if seen["kind"] == "Task":
