@@ -17,7 +17,6 @@ async fn only_an_authorised_user_learns_that_a_route_or_a_method_is_missing() {
     for (method, path, code) in [
         ("POST", "/metrics".to_owned(), 405),
         ("GET", "/nothing".to_owned(), 404),
-        ("GET", format!("{STOA}/agents/a%2Fb/metrics"), 404),
         ("PUT", format!("{STOA}/members"), 405),
         ("GET", format!("{STOA}/members?watch=true"), 405),
         ("GET", format!("{STOA}/watch/members"), 405),
@@ -30,6 +29,12 @@ async fn only_an_authorised_user_learns_that_a_route_or_a_method_is_missing() {
             let (found, body) = raw(client, method, &path, &[], "").await;
             assert_eq!(found, code, "{method} {path}: {body}");
         }
+    }
+
+    // An escaped slash names no resource, and every user may ask for the other paths below `/apis`.
+    let path = format!("{STOA}/agents/a%2Fb/metrics");
+    for (client, code) in [(&anonymous, 401), (&stranger, 404), (&admin, 404)] {
+        assert_eq!(raw(client, "GET", &path, &[], "").await.0, code);
     }
     server.stop().await;
 }
