@@ -64,7 +64,7 @@ const OTHER_STEPS: [&str; 13] = [
     "agent::check_owner",
     "storage::default_class",
     "storage::drop_late_import",
-    "update::settle_generation",
+    "prepare::settle_generation",
     "validate",
     "dangling::warn",
     "byte_amounts::warn",
