@@ -55,10 +55,9 @@ impl ReaderShell {
             host::repository_root().join("e2e/images/image.sh"),
             root.join("bin/image.sh"),
         )?;
-        symlink(
-            host::repository_root().join("manifests"),
-            root.join("manifests"),
-        )?;
+        for name in ["manifests", "apiserver", "controllers"] {
+            symlink(host::repository_root().join(name), root.join(name))?;
+        }
         symlink(
             host::stoa_binary()?.with_file_name("examples"),
             root.join("examples"),
