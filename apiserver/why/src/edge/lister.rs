@@ -51,7 +51,7 @@ impl<'a> ScopedLister<'a> {
         })
     }
 
-    /// Visits all objects, but of Pods and Tasks only those that are not healthy and have not ended well.
+    /// Visits all objects, but of Pods and Tasks only those that are not healthy and have not succeeded.
     pub(super) async fn for_each<K: DeserializeOwned>(
         &mut self,
         version: &str,
