@@ -37,7 +37,7 @@ use bytes::Bytes;
 use displacement::{NewWork, NewWorkClass};
 use displacement_plan::DisplacementPlan;
 use k8s_openapi::api::core::v1::ScopeSelector;
-use measure::ClaimQuotaUsage;
+use measure::{ClaimQuotaUsage, ServiceQuotaUsage};
 use scopes::QuotaScopes;
 use serde_json::{Value, json};
 use stoa_manifests::kinds::GROUP;
@@ -284,8 +284,11 @@ fn charges_for(
         }
         let amount = |object: &Value, usage| {
             let own = measure.usage_of(change.group, change.plural, usage);
-            if change.is_service() {
-                own.max(measure.usage_of_service(object))
+            if change.is_service()
+                && measure.is_of_services()
+                && let Some(service) = ServiceQuotaUsage::from_service(object)
+            {
+                measure.usage_of_service(&service)
             } else if measure.is_of_claims()
                 && let Some(storage) = change.storage_usage()
             {

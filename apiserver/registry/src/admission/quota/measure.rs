@@ -209,21 +209,11 @@ impl QuotaMeasure {
     }
 
     /// Returns how much a Service counts towards this entry, besides being one object.
-    pub(super) fn usage_of_service(&self, service: &Value) -> Milli {
-        let service: Service = codec::from_value(service).unwrap_or_default();
-        let spec = service.spec.unwrap_or_default();
-        let type_ = spec.type_.unwrap_or_default();
-        let is_balanced = type_ == "LoadBalancer";
-        let count = if *self == Self::NodePorts && (is_balanced || type_ == "NodePort") {
-            let ports = spec.ports.iter().flatten();
-            let allocates = spec.allocate_load_balancer_node_ports != Some(false);
-            ports
-                .filter(|port| allocates || port.node_port > Some(0))
-                .count()
-        } else {
-            usize::from(*self == Self::LoadBalancers && is_balanced)
-        };
-        units(count)
+    pub(super) fn usage_of_service(&self, service: &ServiceQuotaUsage) -> Milli {
+        if *self == Self::NodePorts {
+            return units(service.node_ports);
+        }
+        units((*self == Self::LoadBalancers && service.is_balanced).into())
     }
 
     /// Returns how much a claim counts towards this entry, besides being one object.
@@ -235,6 +225,11 @@ impl QuotaMeasure {
         }
         let counts = matches!(self, Self::ClaimsOfClass(class) if *class == claim.class);
         units(counts.into())
+    }
+
+    /// Returns true if the entry depends on the type or the ports of Services.
+    pub(super) const fn is_of_services(&self) -> bool {
+        matches!(self, Self::LoadBalancers | Self::NodePorts)
     }
 
     /// Returns true if the entry depends on the class or the size of claims.
@@ -291,6 +286,33 @@ pub(super) const ONE: Milli = match Milli::from_units(1) {
 pub(crate) fn volume_size(volume: &Value) -> Milli {
     let spec = field!(VolumeObject, spec).get(volume).unwrap_or_default();
     spec.size.parse().unwrap_or_default()
+}
+
+/// The load balancer and the node ports that a Service uses.
+#[derive(Debug)]
+pub(super) struct ServiceQuotaUsage {
+    is_balanced: bool,
+    node_ports: usize,
+}
+
+impl ServiceQuotaUsage {
+    /// Returns `None` for a Service that has neither.
+    pub(super) fn from_service(service: &Value) -> Option<Self> {
+        let spec = codec::from_value::<Service>(service).ok()?.spec?;
+        let type_ = spec.type_?;
+        let is_balanced = type_ == "LoadBalancer";
+        if !is_balanced && type_ != "NodePort" {
+            return None;
+        }
+
+        let allocates = spec.allocate_load_balancer_node_ports != Some(false);
+        let ports = spec.ports.iter().flatten();
+        let node_ports = ports.filter(|port| allocates || port.node_port > Some(0));
+        Some(Self {
+            is_balanced,
+            node_ports: node_ports.count(),
+        })
+    }
 }
 
 /// The storage that a claim or a Volume uses.

@@ -9,7 +9,9 @@ use stoa_objects::registry::builtin::admission::QUOTAS;
 use stoa_objects::{keys, metadata, object, partial};
 use stoa_store::{KvItem, StoreView};
 
-use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage, units};
+use super::measure::{
+    self, ClaimQuotaUsage, QuotaMeasure, ServiceQuotaUsage, TaskQuotaUsage, units,
+};
 use super::scopes::QuotaScopes;
 use super::usage_by_key::UsageByKey;
 use super::{CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, sum, uploaded_bytes};
@@ -20,6 +22,7 @@ use crate::staged_txn::StagedTxn;
 #[derive(Debug, Default)]
 pub struct QuotaUsageCache {
     tasks: UsageByKey<TaskQuotaUsage>,
+    services: UsageByKey<ServiceQuotaUsage>,
     claims: UsageByKey<ClaimQuotaUsage>,
     volumes: UsageByKey<ClaimQuotaUsage>,
     uploads: UsageByKey<UploadSpec>,
@@ -49,6 +52,11 @@ pub(crate) fn status(
             Some(stored_usage(view, item)).filter(|usage| usage.live || usage.is_waiting_launch)
         });
     }
+    if measures.iter().any(|(_, measure)| measure.is_of_services()) {
+        let prefix = keys::object("", SERVICES, Some(namespace), "");
+        let read = |item: &KvItem| ServiceQuotaUsage::from_service(&object::decode(item));
+        cache.services.refresh(view, &prefix, read);
+    }
     if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
         let prefix = keys::object("", CLAIMS, Some(namespace), "");
         let read = |item: &KvItem| Some(ClaimQuotaUsage::from_claim(&object::decode(item)));
@@ -76,9 +84,8 @@ pub(crate) fn status(
                 uploaded_bytes::used(cache.uploads.values())
             }
             QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
-                let prefix = keys::object("", SERVICES, Some(namespace), "");
-                let services = view.prefix(&prefix).map(|item| object::decode(&item));
-                sum(services.map(|service| measure.usage_of_service(&service)))
+                let services = cache.services.values();
+                sum(services.map(|service| measure.usage_of_service(service)))
             }
             QuotaMeasure::ClaimsOfClass(_) | QuotaMeasure::Storage(_) => {
                 let claims = cache.claims.values().chain(cache.volumes.values());
