@@ -14,12 +14,12 @@ use serde_json::Value;
 use stoa_client::pipe::FRAMED_MEDIA_TYPE;
 use stoa_manifests::kinds::{GROUP, VERSION};
 use stoa_objects::body::RawBody as CallBody;
-use stoa_objects::object::ResponseObject;
 use stoa_objects::params::Params;
 use stoa_objects::status::{GroupResource, StatusError};
 use stoa_objects::task_subresources::{self, StreamSubresource};
 use stoa_objects::user::User;
 use stoa_registry::task_fields::{TaskFields, is_pod_task};
+use stoa_store::KvItem;
 
 use super::{pod_container, saved_logs};
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
@@ -327,15 +327,10 @@ pub(crate) async fn list(
     context: &ApiContext,
     info: &RequestInfo,
     plural: &str,
-) -> Result<Vec<Value>, StatusError> {
+) -> Result<impl Iterator<Item = KvItem> + use<>, StatusError> {
     let namespace = info.path.namespace.as_deref();
     match read(context, namespace, RequestVerb::List, (GROUP, plural), None).await? {
-        EngineReply::List(list) => {
-            let items = list.into_items();
-            Ok(items
-                .map(|item| ResponseObject::Stored(item).to_value())
-                .collect())
-        }
+        EngineReply::List(list) => Ok(list.into_items()),
         EngineReply::Object { .. } | EngineReply::Status { .. } | EngineReply::Encoded { .. } => {
             Err(StatusError::internal(
                 "a list request did not return objects",

@@ -13,10 +13,12 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http_body_util::{BodyExt, Limited};
+use serde::Deserialize;
 use serde_json::Value;
 use stoa_manifests::codec;
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
+use stoa_objects::object;
 use stoa_objects::status::StatusError;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -42,6 +44,18 @@ pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of an agent's response, enough for a few thousand tasks.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
+/// All that is decoded of each task of a namespace.
+#[derive(Deserialize)]
+struct PlacedTask {
+    status: Option<TaskPlacement>,
+}
+
+#[derive(Deserialize)]
+struct TaskPlacement {
+    state: TaskState,
+    agent: Option<String>,
+}
+
 /// Handles a usage request by querying the agents.
 pub(crate) async fn handle(
     State(context): ApiState,
@@ -57,10 +71,12 @@ pub(crate) async fn queried_agents(
     context: &ApiContext,
     info: &RequestInfo,
 ) -> Result<Vec<Value>, StatusError> {
-    let mut agents = agent_proxy::list(context, info, "agents").await?;
+    let agents = agent_proxy::list(context, info, "agents").await?;
+    let mut agents = Vec::from_iter(agents.map(|agent| object::decode(&agent)));
     if info.path.namespace.is_some() {
         let tasks = agent_proxy::list(context, info, "tasks").await?;
-        let theirs: BTreeSet<&str> = tasks.iter().filter_map(running_agent).collect();
+        let tasks = tasks.filter_map(|task| object::decode_as(&task.value));
+        let theirs = BTreeSet::from_iter(tasks.filter_map(running_agent));
         agents.retain(|agent| {
             let name = agent_proxy::str_at(agent, "/metadata/name");
             name.is_some_and(|name| theirs.contains(name))
@@ -103,12 +119,9 @@ async fn query_in_turn<F: Future>(turns: &Semaphore, query: F) -> F::Output {
 }
 
 /// The agent on which a task runs, if it does.
-fn running_agent(task: &Value) -> Option<&str> {
-    let state = codec::from_value::<TaskState>(task.pointer("/status/state")?).ok()?;
-    if !state.is_active() {
-        return None;
-    }
-    agent_proxy::str_at(task, "/status/agent")
+fn running_agent(task: PlacedTask) -> Option<String> {
+    let TaskPlacement { state, agent } = task.status?;
+    agent.filter(|_| state.is_active())
 }
 
 /// Restricts an agent's usage to one namespace. Returns `None` if nothing is left.
@@ -218,7 +231,8 @@ mod tests {
             (Value::Null, None),
         ] {
             let task = json!({"status": status});
-            assert_eq!(running_agent(&task), expected, "{task}");
+            let agent = running_agent(codec::from_value(&task).unwrap());
+            assert_eq!(agent.as_deref(), expected, "{task}");
         }
     }
 }
