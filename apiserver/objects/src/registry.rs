@@ -320,7 +320,7 @@ impl VersionSchema for ResourceDescriptor {
 #[derive(Clone, Debug, Default)]
 pub struct ResourceRegistry {
     ordered: Vec<Arc<ResourceDescriptor>>,
-    /// The same by group and plural. The versions of a resource keep their order.
+    /// The same by plural and group. The versions of a resource keep their order.
     sorted: Vec<Arc<ResourceDescriptor>>,
     hash: u64,
 }
@@ -330,7 +330,7 @@ impl ResourceRegistry {
     #[must_use]
     pub fn new(ordered: Vec<Arc<ResourceDescriptor>>, hash: u64) -> Self {
         let mut sorted = ordered.clone();
-        sorted.sort_by(|a, b| (&a.group, &a.plural).cmp(&(&b.group, &b.plural)));
+        sorted.sort_by(|a, b| (&a.plural, &a.group).cmp(&(&b.plural, &b.group)));
         Self {
             ordered,
             sorted,
@@ -357,10 +357,10 @@ impl ResourceRegistry {
     ) -> impl Iterator<Item = &Arc<ResourceDescriptor>> {
         let first = self
             .sorted
-            .partition_point(|it| (&*it.group, &*it.plural) < (group, plural));
+            .partition_point(|it| (&*it.plural, &*it.group) < (plural, group));
         self.sorted[first..]
             .iter()
-            .take_while(move |it| it.group == group && it.plural == plural)
+            .take_while(move |it| it.plural == plural && it.group == group)
     }
 
     /// Returns the resource of this kind, in any version if `version` is `None`.

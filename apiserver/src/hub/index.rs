@@ -65,6 +65,7 @@ enum IndexedCondition {
 /// All watches by index entry. `W` is the hub's data about a watch.
 #[derive(Debug)]
 pub(crate) struct WatchIndex<W> {
+    /// By plural and group.
     resources: BTreeMap<(String, String), ResourceWatches<W>>,
     next_id: u64,
 }
@@ -149,7 +150,7 @@ impl<W> WatchIndex<W> {
 
     /// All watchers of a resource.
     pub(crate) fn of_resource(&self, group: &str, plural: &str) -> impl Iterator<Item = (u64, &W)> {
-        let per_resource = self.resources.get(&(group.to_owned(), plural.to_owned()));
+        let per_resource = self.resources.get(&(plural.to_owned(), group.to_owned()));
         let buckets = per_resource
             .into_iter()
             .flat_map(|per_resource| per_resource.buckets.values());
@@ -169,7 +170,7 @@ impl<W> WatchIndex<W> {
         let Some(parts) = event.parts() else {
             return Vec::new();
         };
-        let key = (parts.group.to_owned(), parts.plural.to_owned());
+        let key = (parts.plural.to_owned(), parts.group.to_owned());
         let Some(per_resource) = self.resources.get(&key) else {
             return Vec::new();
         };
@@ -201,7 +202,7 @@ impl<W> WatchIndex<W> {
 }
 
 fn resource(filter: &WatchFilter) -> (String, String) {
-    (filter.group.clone(), filter.plural.clone())
+    (filter.plural.clone(), filter.group.clone())
 }
 
 #[cfg(test)]

@@ -79,8 +79,10 @@ impl AdmissionStep {
         }
     }
 
-    pub(super) fn admits(&self, resource: (&str, &str)) -> bool {
-        self.resources.is_empty() || self.resources.contains(&resource)
+    pub(super) fn admits(&self, (group, plural): (&str, &str)) -> bool {
+        // The plural goes first: with AVX-512, glibc is very slow to compare the empty name of the core group.
+        let mut own = self.resources.iter();
+        self.resources.is_empty() || own.any(|own| own.1 == plural && own.0 == group)
     }
 
     pub(super) fn gets(&self, request: &AdmissionAttributes<'_>) -> bool {
