@@ -284,7 +284,7 @@ impl Driver {
                     session.warn("no rounds yet", text, scheduler, Timestamp::now());
                 }
                 Err(_retried) => {}
-                Ok(()) if session.take_task_end() => timer.on_task_end(Instant::now()),
+                Ok(()) if session.has_task_end() => timer.on_task_end(Instant::now()),
                 Ok(()) => timer.on_change(Instant::now()),
             }
         }

@@ -63,7 +63,7 @@ pub struct DriverSession {
     waits_sent_at: Timestamp,
     /// When each recent warning was passed on.
     warned_at: BTreeMap<String, Timestamp>,
-    /// Whether a task has given back its resources since [`Self::take_task_end`].
+    /// Whether a task has given back its resources since the scheduler was last called.
     has_task_end: bool,
     /// How long the scheduler took for the last round.
     pub(crate) round_time: std::time::Duration,
@@ -173,9 +173,10 @@ impl DriverSession {
         }
     }
 
-    /// Whether a task has given back its resources since the last call.
-    pub(crate) fn take_task_end(&mut self) -> bool {
-        std::mem::take(&mut self.has_task_end)
+    /// Whether a task has given back resources that the scheduler has not seen. A round that had to wait for
+    /// the watch is then made as soon as that shows anything.
+    pub(crate) const fn has_task_end(&self) -> bool {
+        self.has_task_end
     }
 
     /// Whether the next round can use the allocator's scores.

@@ -175,7 +175,7 @@ class ActiveInstance:
                 if isinstance(event, Exception):
                     raise event
                 self._session.observe(*event)
-                if self._session.take_task_end():
+                if self._session.has_task_end:
                     timer.on_task_end(monotonic())
                 else:
                     timer.on_change(monotonic())

@@ -89,11 +89,10 @@ class Session:
             if kind == "Task" and new and _progress(new) != _progress(old):
                 self._scheduler.on_update(new)
 
-    def take_task_end(self) -> bool:
-        """Returns whether a task has given back its resources since the last call."""
-        has_task_end = self._has_task_end
-        self._has_task_end = False
-        return has_task_end
+    @property
+    def has_task_end(self) -> bool:
+        """Whether a task has given back resources that the scheduler has not seen."""
+        return self._has_task_end
 
     @property
     def is_current(self) -> bool:
@@ -119,6 +118,7 @@ class Session:
         scores = RoundScores(response or {"units": []}, self._framework.metadata["namespace"])
         if self._choices.is_binding(self._cache["Task"], scores, now):
             return []
+        self._has_task_end = False
         self._unobserved.clear()
         self._demand.has_scores |= scores.capacity is not None
         self._window.apply(scores)

@@ -91,9 +91,11 @@ class Rounds(unittest.TestCase):
 
     def test_a_task_end_gets_an_early_round_and_one_more(self):
         it = session(PrefersFast(), [], "a")
-        for state, has_ended in [("Running", False), ("Finished", True), ("Finished", False)]:
+        for state, has_ended in [("Running", False), ("Finished", True), ("Finished", True)]:
             it.observe("Task", "MODIFIED", stored("a", {}) | {"status": {"state": state}})
-            self.assertEqual(it.take_task_end(), has_ended)
+            self.assertEqual(it.has_task_end, has_ended)
+        it.step(None)
+        self.assertFalse(it.has_task_end)
 
         timer = RoundTimer(0)
         timer.on_task_end(0.1)

@@ -50,6 +50,7 @@ impl DriverSession {
         if self.is_binding(&scores, now) {
             return Vec::new();
         }
+        self.has_task_end = false;
         self.forget_outdated(now);
         self.review_choices(scheduler, now);
 

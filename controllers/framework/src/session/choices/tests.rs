@@ -136,6 +136,22 @@ fn tasks_are_chosen_in_the_order_of_the_queue_and_offers_are_off() {
 }
 
 #[test]
+fn a_task_end_stays_due_until_a_round_reaches_the_scheduler() {
+    let mut fixture = ChoiceFixture::new(best_fit);
+    fixture.task("old", &json!({"state": "Running"}));
+    fixture.pending("a b");
+    fixture.step(0, "a b", &[("n1", 1)]);
+
+    fixture.task("old", &json!({"state": "Finished"}));
+    assert_eq!(fixture.step(0, "b", &[("n1", 1)]), [""; 0]);
+    assert!(fixture.session.has_task_end());
+
+    fixture.task("a", &json!({"state": "Staging"}));
+    assert_eq!(fixture.step(0, "b", &[("n1", 1)]), ["b on n1"]);
+    assert!(!fixture.session.has_task_end());
+}
+
+#[test]
 fn choices_stop_at_the_cap_and_at_the_limit() {
     for headroom in [json!({"tasks": 1}), json!({"resources": {"cpus": "1.5"}})] {
         let mut fixture = ChoiceFixture::new(best_fit);
