@@ -126,12 +126,19 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
 }
 
 /// Returns the unescaped segments of a path, or `None` if an escape is invalid or encodes a slash
-/// or control character.
+/// or control character. They end with the proxy of a Pod or a Service, whose own paths may have any escape.
 fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
-    path.split('/')
-        .filter(|word| !word.is_empty())
-        .map(unescape)
-        .collect()
+    let mut words = Vec::new();
+    for word in path.split('/').filter(|word| !word.is_empty()) {
+        words.push(unescape(word)?);
+        if let [api, version, scope, _, resource, _, subresource] = &words[..]
+            && [api, version, scope, subresource] == ["api", "v1", "namespaces", "proxy"]
+            && matches!(&**resource, "pods" | "services")
+        {
+            break;
+        }
+    }
+    Some(words)
 }
 
 fn unescape(word: &str) -> Option<Cow<'_, str>> {
@@ -203,6 +210,11 @@ mod tests {
                 "/api/v1/namespaces/a/pods/p/proxy/x/y",
                 "/v1 pods a p proxy",
             ),
+            (
+                "/api/v1/namespaces/a/services/s/proxy/a%2Fb/%E9",
+                "/v1 services a s proxy",
+            ),
+            ("/api/v1/namespaces/a/pods/p%2Fq/proxy/a", "Unknown"),
             ("/apis/g/v/rs/system%3Anode", "g/v rs - system:node -"),
             ("/apis/g/v/rs/a%2Fb", "Unknown"),
             ("/apis/g/v/rs/%zz", "Unknown"),
@@ -241,6 +253,10 @@ mod tests {
             ("/apis/watch/v1/%77atch/things", "/apis/watch/v1/things"),
             ("/api/v1/watch/", "/api/v1/watch"),
             ("/console/a%2fb", UNROUTABLE),
+            (
+                "/api/v1/namespaces/a/pods/p/proxy/a%2fb",
+                "/api/v1/namespaces/a/pods/p/proxy",
+            ),
         ] {
             assert_eq!(canonical(path), expected, "{path}");
         }
