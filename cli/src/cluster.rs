@@ -265,15 +265,16 @@ impl ClusterConnection {
 
     /// Sends a request and returns the response body, or a user-facing error.
     pub(crate) async fn fetch(&self, request: CliRequest) -> CliResult<Value> {
-        self.send(request)
-            .await
-            .map(|response| response.value)
-            .map_err(|e| self.to_cli_error(e))
+        let path = request.path.clone();
+        let response = self.send(request).await;
+        Ok(response.map_err(|e| self.to_error_at(&path, e))?.value)
     }
 
     /// Like [`Self::fetch`], and prints the server's warnings.
     pub(crate) async fn write(&self, request: CliRequest) -> CliResult<Value> {
-        let response = self.send(request).await.map_err(|e| self.to_cli_error(e))?;
+        let path = request.path.clone();
+        let response = self.send(request).await;
+        let response = response.map_err(|e| self.to_error_at(&path, e))?;
         output::warn(&response.warnings);
         Ok(response.value)
     }
@@ -332,9 +333,20 @@ impl ClusterConnection {
         explain_validity_error(error, self.cert_validity, now_s)
     }
 
+    /// Like [`Self::to_cli_error`]. A request that got no response is named, since many may have been open.
+    pub(crate) fn to_error_at(&self, path: &str, error: ApiRequestError) -> CliError {
+        let is_lost = error.code().is_none() && error.was_sent();
+        let error = self.to_cli_error(error);
+        if !is_lost {
+            return error;
+        }
+        error.at(path.split_once('?').map_or(path, |(path, _query)| path))
+    }
+
     /// Converts a request error into a user-facing error.
     pub(crate) fn to_cli_error(&self, error: ApiRequestError) -> CliError {
         let clock = self.clock_skew_hint(&error);
+        let was_sent = error.was_sent();
         let cause = match error {
             ApiRequestError::Status(status) => return status_to_cli_error(&status),
             ApiRequestError::NoResponse(cause) => cause,
@@ -364,6 +376,10 @@ impl ClusterConnection {
                  HTTPS_PROXY; add the server to NO_PROXY to bypass it",
                 self.origin
             ),
+            None if was_sent => {
+                "a write may have been applied all the same; check the object, or repeat the command"
+                    .to_owned()
+            }
             None => format!(
                 "is the cluster running? `stoa up` starts one; the address comes from {}",
                 self.origin
@@ -478,15 +494,14 @@ mod tests {
     use super::*;
     use crate::connect::ConnectionFlags;
 
-    #[tokio::test]
-    async fn a_response_that_breaks_off_is_not_taken_for_a_stopped_cluster() {
+    /// Returns the error of a request whose server sends these bytes, and closes the connection.
+    async fn error_after(response: &'static [u8], request: CliRequest) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let serve = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let lines = BufReader::new(&stream).lines().map(Result::unwrap);
             lines.take_while(|line| !line.is_empty()).for_each(drop);
-            let response = b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n{";
             stream.write_all(response).unwrap();
         });
         let dir = tempfile::tempdir().unwrap();
@@ -502,10 +517,24 @@ mod tests {
         };
         let cluster = connect.cluster().await.unwrap();
 
-        let error = cluster.fetch(CliRequest::get("/list")).await.unwrap_err();
-        let text = error.text();
-        assert!(text.contains("response broke off"), "{text}");
+        let error = cluster.write(request).await.unwrap_err();
         serve.join().unwrap();
+        error.text()
+    }
+
+    #[tokio::test]
+    async fn a_response_that_breaks_off_is_not_taken_for_a_stopped_cluster() {
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\n{";
+        let text = error_after(response, CliRequest::get("/list")).await;
+        assert!(text.contains("response broke off"), "{text}");
+    }
+
+    #[tokio::test]
+    async fn a_write_without_a_response_is_named_and_may_have_been_applied() {
+        let request = CliRequest::put("/things/one?fieldManager=m", &Value::Null);
+        let text = error_after(b"", request).await;
+        assert!(text.starts_with("/things/one: "), "{text}");
+        assert!(text.contains("may have been applied"), "{text}");
     }
 
     #[tokio::test]

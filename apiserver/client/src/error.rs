@@ -160,7 +160,7 @@ impl ApiRequestError {
 
     /// Returns false if the request certainly reached no server.
     #[must_use]
-    pub(crate) fn was_sent(&self) -> bool {
+    pub fn was_sent(&self) -> bool {
         let Self::NoResponse(error) = self else {
             return true;
         };

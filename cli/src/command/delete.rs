@@ -225,6 +225,6 @@ async fn delete(
             Ok(Deletion::Started(header.metadata.uid.map(str::to_owned)))
         }
         Err(e) if e.is_not_found() => Ok(Deletion::Missing),
-        Err(e) => Err(cluster.to_cli_error(e)),
+        Err(e) => Err(cluster.to_error_at(&one.path(), e)),
     }
 }
