@@ -16,10 +16,10 @@ use self::manifests::ManifestCreator;
 use super::apply::DryRun;
 use super::write::{WriteFlags, share_connection_flag};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
-use crate::header::clear_resource_version;
+use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::header::{ObjectHeader, clear_resource_version};
 use crate::kinds::Kinds;
-use crate::source::{FieldValidationArg, ManifestFlags, require_objects};
+use crate::source::{FieldValidationArg, ManifestFlags, ManifestObject, require_objects};
 
 /// Flags of `create`.
 #[derive(Debug, clap::Args)]
@@ -96,11 +96,21 @@ async fn create_from_manifests(args: &Args, connect: &ConnectionFlags) -> CliRes
     }
 
     let cluster = connect.cluster().await?;
-    let creator = ManifestCreator {
-        cluster: &cluster,
-        kinds: &Kinds::discover(&cluster).await?,
-        write: &args.write,
-        validation: args.validate,
-    };
-    creator.create_all(&manifests).await
+    let mut failure = PartialFailure::default();
+    // The objects after a definition may be of its kind.
+    let stages = manifests.chunk_by(|one, next| !is_definition(one) || is_definition(next));
+    for stage in stages {
+        let creator = ManifestCreator {
+            cluster: &cluster,
+            kinds: &Kinds::discover(&cluster).await?,
+            write: &args.write,
+            validation: args.validate,
+        };
+        creator.create_all(stage, &mut failure).await;
+    }
+    failure.result()
+}
+
+fn is_definition(given: &ManifestObject) -> bool {
+    ObjectHeader::of(&given.object).kind == "CustomResourceDefinition"
 }

@@ -102,6 +102,7 @@ fn tasks_are_queued_in_the_order_of_the_file() {
     assert_eq!(output, "b created\nc unchanged\na created\n");
     rules_apply_to_the_objects_after_them(dir);
     a_refused_file_starts_no_work(dir);
+    create_knows_the_kinds_that_its_file_defines(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
 
@@ -211,6 +212,12 @@ const OWN_KIND: &str = "---
 ---
 {apiVersion: example.com/v1, kind: Lamp, metadata: {name: l}}
 ";
+
+fn create_knows_the_kinds_that_its_file_defines(dir: &Path) {
+    let file = OWN_KIND.replace("lamp", "fan").replace("Lamp", "Fan");
+    let output = succeed(dir, "create -f -", &file).out;
+    assert!(output.ends_with("fan.example.com/l created\n"), "{output}");
+}
 
 fn a_refused_file_starts_no_work(dir: &Path) {
     succeed(dir, "create namespace full", "");

@@ -31,7 +31,11 @@ pub(super) struct ManifestCreator<'a> {
 impl ManifestCreator<'_> {
     /// Creates all that it can. Work enters its queue in the order of the file, and may depend on the work
     /// before it. So its requests cannot overlap, and neighbours share a transaction instead.
-    pub(super) async fn create_all(&self, manifests: &[ManifestObject]) -> CliResult {
+    pub(super) async fn create_all(
+        &self,
+        manifests: &[ManifestObject],
+        failure: &mut PartialFailure,
+    ) {
         let runs = manifests.chunk_by(|one, next| is_work(one) && is_work(next));
         let writes = runs.flat_map(|run| run.chunks(BATCH_MAX)).map(|batch| {
             let order = match batch {
@@ -40,9 +44,7 @@ impl ManifestCreator<'_> {
             };
             (order, self.create_batch(batch))
         });
-        let mut failure = PartialFailure::default();
-        write_all(writes, &mut failure).await;
-        failure.result()
+        write_all(writes, failure).await;
     }
 
     async fn create_batch(&self, batch: &[ManifestObject]) -> CliResult {
