@@ -71,6 +71,13 @@ impl ScalarCorrector<'_> {
                     *value = typed.into();
                 }
             }
+            Value::Number(number) if self.mode == PlainScalars::Resolved && number.is_f64() => {
+                // As for kubectl, `1e3` and `2.0` fit an integer field.
+                let text = number.as_f64().unwrap_or(f64::NAN).to_string();
+                if let Ok(whole) = text.parse::<i64>() {
+                    *number = whole.into();
+                }
+            }
             Value::String(text) if self.mode == PlainScalars::Resolved => {
                 if let Some(meant) = self.resolve(text, path) {
                     *value = meant;
