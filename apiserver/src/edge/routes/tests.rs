@@ -100,7 +100,9 @@ fn a_route_serves_only_what_was_authorised() {
         let Some(pattern) = matched(&router, &path) else {
             continue;
         };
-        assert!(!path.contains("%2F"), "{path}");
+        // The rest of a path through a proxy belongs to the Pod.
+        let own = path.split("/proxy/").next().unwrap();
+        assert!(!own.contains("%2F"), "{path}");
         let authorised = attributes(&path);
         let served = attributes(&pattern);
         assert_eq!(

@@ -126,10 +126,11 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
 }
 
 /// Returns the unescaped segments of a path, or `None` if an escape is invalid or encodes a slash
-/// or control character. They end with the proxy of a Pod or a Service, whose own paths may have any escape.
+/// or control character. What follows the proxy of a Pod or a Service may have any escape, and keeps it.
 fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
     let mut words = Vec::new();
-    for word in path.split('/').filter(|word| !word.is_empty()) {
+    let mut rest = path.split('/').filter(|word| !word.is_empty());
+    for word in rest.by_ref() {
         words.push(unescape(word)?);
         if let [api, version, scope, _, resource, _, subresource] = &words[..]
             && [api, version, scope, subresource] == ["api", "v1", "namespaces", "proxy"]
@@ -138,6 +139,7 @@ fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
             break;
         }
     }
+    words.extend(rest.map(Cow::from));
     Some(words)
 }
 
@@ -255,7 +257,7 @@ mod tests {
             ("/console/a%2fb", UNROUTABLE),
             (
                 "/api/v1/namespaces/a/pods/p/proxy/a%2fb",
-                "/api/v1/namespaces/a/pods/p/proxy",
+                "/api/v1/namespaces/a/pods/p/proxy/a%252fb",
             ),
         ] {
             assert_eq!(canonical(path), expected, "{path}");
