@@ -453,7 +453,11 @@ fn values() -> impl Strategy<Value = Value> {
         any::<bool>().prop_map(Value::from),
         any::<i64>().prop_map(Value::from),
         any::<u64>().prop_map(Value::from),
-        any::<f64>().prop_map(Value::from),
+        any::<f64>()
+            .prop_filter("a whole number returns as an integer", |it| {
+                it.fract() != 0.0 || it.abs() > 1e19
+            })
+            .prop_map(Value::from),
         text.prop_map(Value::from),
     ];
     let key = prop_oneof!["[a-z]{1,4}", "\\PC{0,6}", any::<String>()];
