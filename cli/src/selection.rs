@@ -5,6 +5,7 @@
 mod overlap;
 
 use serde_json::Value;
+use stoa_manifests::kinds::GROUP;
 use stoa_objects::selector::label;
 
 pub(crate) use self::overlap::{WriteOrder, overlapped, read_all, run_all, write_all};
@@ -281,7 +282,12 @@ impl Selected<TargetObject> {
 
 /// Returns the order of a write to an object.
 pub(crate) fn write_order(target: &TargetObject) -> WriteOrder<'_> {
-    WriteOrder::of(&target.kind, target.path())
+    // A Pod's Task has its name, and takes its labels from it.
+    let object = match target.kind.id() {
+        ("", "pods") | (GROUP, "tasks") => format!("{}/{}", target.namespace, target.name),
+        _ => target.path(),
+    };
+    WriteOrder::of(&target.kind, object)
 }
 
 /// Returns the order of a write of this manifest.
@@ -395,6 +401,28 @@ mod tests {
             let found = check(line, flags);
             assert!(found.contains(expected), "{line:?}: {found}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_task_is_written_after_its_pod() {
+        let kinds = Kinds::built_in();
+        let targets = ["pods", "tasks"].map(|plural| TargetObject {
+            kind: kinds.resolve(plural).unwrap().clone(),
+            namespace: "a".to_owned(),
+            name: TargetName::new("p").unwrap(),
+        });
+        let log = &std::cell::RefCell::new(String::new());
+        let writes = targets.iter().map(|target| {
+            let write = async move {
+                log.borrow_mut().push_str(&target.kind.plural);
+                tokio::task::yield_now().await;
+                log.borrow_mut().push('.');
+                Ok(())
+            };
+            (write_order(target), write)
+        });
+        write_all(writes, &mut PartialFailure::default()).await;
+        assert_eq!(*log.borrow(), "pods.tasks.");
     }
 
     #[test]
