@@ -28,9 +28,8 @@ impl TaskManager {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
-        // A Pod has phases, and a pilot waits for its ranges. A Mesos framework loses nothing: the server
-        // queues TASK_RUNNING before the end of a task that has started.
-        if entry.is_pod() || entry.spec.is_pilot() {
+        // A Pod has phases, a framework waits for TASK_RUNNING, and a pilot for its ranges.
+        if entry.is_pod() || entry.spec.mesos.is_some() || entry.spec.is_pilot() {
             return;
         }
         if let RunState::Ended { end, .. } = &entry.run
