@@ -28,9 +28,12 @@ use crate::membership_refusal::MembershipRefusal;
 use crate::raft::{Membership, Types};
 use crate::wire::{FormationProbe, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 
-/// How long a change waits for the members to respond and catch up, and for an earlier change. It
-/// is shorter than an attempt in `retry.rs`, so that the caller gets the refusal and no timeout.
+/// How long a change waits for the members to respond and catch up, and for an earlier change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an attempt waits for the lock. The last attempt gets this too, because the holder may
+/// only be checking a change of its own. With `CHANGE_TIMEOUT`, it is shorter than an attempt in
+/// `retry.rs`, so that the caller gets the refusal and no timeout.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(700);
 /// Healthy members respond within about this time, and a leader that is stopping waits for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -194,7 +197,8 @@ impl ReplicaCore {
     ) -> Result<(), LeaderRefusal> {
         let deadline = requested + CHANGE_TIMEOUT;
         loop {
-            let lock = tokio::time::timeout_at(deadline, self.changing_members.lock());
+            let lock_deadline = deadline.max(Instant::now() + LOCK_TIMEOUT);
+            let lock = tokio::time::timeout_at(lock_deadline, self.changing_members.lock());
             let Ok(changing) = lock.await else {
                 return Err(MembershipRefusal::InProgress.into());
             };
