@@ -1,10 +1,11 @@
 // What the tests of one file share: a cluster and a browser. Each test gets its own browser profile.
 
 import assert from "node:assert/strict";
+import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { launchBrowser } from "./browser.js";
-import { LocalCluster } from "./cluster.js";
+import { LocalCluster, REPOSITORY } from "./cluster.js";
 import { heading } from "./locators.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -41,6 +42,7 @@ export async function startFixtureWith(browserFlags, flags) {
       const errors = [];
       context.on("weberror", (event) => errors.push(String(event.error().stack)));
       await context.addInitScript(reportViolations);
+      if (process.env.STOA_CONSOLE_FROM_SOURCE) await serveFromSource(context);
       const page = await context.newPage();
       try {
         await body(page);
@@ -66,6 +68,17 @@ export async function startFixtureWith(browserFlags, flags) {
     });
 
   return { cluster, pageTest, adminTest };
+}
+
+/**
+ * Serves scripts and styles from the checkout, so that a change needs no new binary.
+ * @param {import("playwright-core").BrowserContext} context
+ */
+function serveFromSource(context) {
+  return context.route(/\/console\/[\w/]+\.(js|css)$/, (route) => {
+    const file = new URL(route.request().url()).pathname.slice("/console/".length);
+    return route.fulfill({ path: join(REPOSITORY, "apiserver/console/static", file) });
+  });
 }
 
 function reportViolations() {
