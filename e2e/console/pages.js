@@ -36,7 +36,7 @@ const SIZE = { storage: "1Gi" };
 const CLASS = { accessModes: ["ReadWriteOnce"], storageClassName: "" };
 
 /** A PersistentVolume and its claim. No task mounts them. */
-const STORAGE = [
+export const STORAGE = [
   {
     kind: "PersistentVolume",
     metadata: { name: "archive" },

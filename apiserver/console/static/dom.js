@@ -22,6 +22,9 @@ const listeners = new WeakMap();
  */
 let held = null;
 
+/** @type {(href: string) => boolean} */
+let isLinkOffered = () => true;
+
 /**
  * Replaces each control character with its code, such as `\u202e`.
  * @param {string} value
@@ -101,6 +104,27 @@ export function holdRows(list) {
 }
 
 /**
+ * Makes each link that `isOffered` rejects plain text, in the document and in elements built later.
+ * @param {(href: string) => boolean} isOffered
+ */
+export function filterLinks(isOffered) {
+  isLinkOffered = isOffered;
+  for (const link of document.querySelectorAll("a[href], a[data-href]")) {
+    setHref(link, link.getAttribute("href") ?? link.getAttribute("data-href") ?? "");
+  }
+}
+
+/**
+ * @param {Element} link
+ * @param {string} href
+ */
+function setHref(link, href) {
+  const isOffered = isLinkOffered(href);
+  link.removeAttribute(isOffered ? "data-href" : "href");
+  link.setAttribute(isOffered ? "href" : "data-href", href);
+}
+
+/**
  * @param {Child[]} children
  * @returns {Node[]}
  */
@@ -122,6 +146,8 @@ function fill(element, props, children) {
     if (value === false || value === null || value === undefined) continue;
     if (name.startsWith("on")) {
       listen(element, name.slice(2), /** @type {EventListener} */ (value));
+    } else if (name === "href") {
+      setHref(element, String(value));
     } else if (name === "style") {
       for (const [property, setting] of Object.entries(value)) {
         element.style.setProperty(property, String(setting));

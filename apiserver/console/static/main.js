@@ -12,6 +12,7 @@ import { overviewPage } from "./pages/overview.js";
 import { keepPointerTarget } from "./pointer.js";
 import { currentRoute, replaceParams } from "./router.js";
 import { clusterName, frame } from "./shell/frame.js";
+import { guardLinks, loadAccess } from "./shell/page_access.js";
 import { applyTheme } from "./shell/theme.js";
 import { button, emptyState, errorState, refreshAges } from "./widgets.js";
 
@@ -67,7 +68,8 @@ async function start() {
  * @param {AbortSignal} signal
  */
 function run(user, access, signal) {
-  const { elements, main, setLocation } = frame({ user, access }, signal);
+  const { elements, main, defaultNamespace, setLocation } = frame({ user, access }, signal);
+  guardLinks(defaultNamespace, signal);
   document.body.replaceChildren(...elements);
   keepPointerTarget(main, signal);
   if (user.isRenewable) keepRenewed(signal);
@@ -75,8 +77,9 @@ function run(user, access, signal) {
   let shown = "";
   const navigate = async (/** @type {Event | null} */ event) => {
     const { segments, params } = currentRoute();
-    const namespace =
-      params.namespace || (access.allNamespaces ? "" : (access.namespaces[0] ?? ""));
+    // The path of an object has its namespace, if it has one.
+    const named = segments.length === 3 ? segments[1] : params.namespace;
+    const namespace = named || defaultNamespace();
     // A page follows its other parameters itself.
     const page = JSON.stringify([segments, namespace]);
     if (page === shown) return;
@@ -91,7 +94,7 @@ function run(user, access, signal) {
     );
     if (pageSignal.aborted) return;
     if (built.isScoped && namespace) replaceParams({ namespace });
-    setLocation({ section: built.section, namespace: built.isScoped ? namespace : null });
+    setLocation({ section: built.section, namespace: built.isScoped || named ? namespace : null });
     main.replaceChildren(built.element);
     const title = main.querySelector("h1")?.textContent;
     document.title = visible(`${title} · ${clusterName(user)} · Stoa`);
@@ -110,6 +113,8 @@ function run(user, access, signal) {
  * @returns {Promise<{element: HTMLElement, section: string, isScoped?: boolean}>}
  */
 async function buildPage({ segments: [first = "", ...names], namespace, access }, signal) {
+  await loadAccess(namespace);
+  signal.throwIfAborted();
   const scoped = (/** @type {HTMLElement} */ element) => ({
     element,
     section: first,
@@ -138,7 +143,9 @@ async function buildPage({ segments: [first = "", ...names], namespace, access }
     const element = listPage({ type, namespace }, signal);
     return { element, section: type.id, isScoped: type.namespaced };
   }
-  const { objectPage } = await LATER_PAGES.object();
+  // The events of a cluster-scoped object are in `default`.
+  const eventAccess = !type.namespaced && loadAccess("default");
+  const [{ objectPage }] = await Promise.all([LATER_PAGES.object(), eventAccess]);
   signal.throwIfAborted();
   const own = (type.namespaced && names[0]) || "";
   const scope = access.allNamespaces ? "" : namespace;

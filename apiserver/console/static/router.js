@@ -53,7 +53,12 @@ export function referenceLink({ apiVersion = "", kind = "", namespace, name = ""
 
 /** The decoded path and parameters of the current URL. */
 export function currentRoute() {
-  const [path = "", ...rest] = location.hash.slice(1).split("?");
+  return parseRoute(location.hash);
+}
+
+/** @param {string} fragment with its `#` */
+export function parseRoute(fragment) {
+  const [path = "", ...rest] = fragment.slice(1).split("?");
   const segments = path.split("/").filter(Boolean).map(decode);
   return { segments, params: Object.fromEntries(new URLSearchParams(rest.join("?"))) };
 }

@@ -68,18 +68,13 @@ pageTest("a viewer signs in with a token, and is refused with the reason", async
   await page.keyboard.press("Enter");
   await shows(region(page, "Why"), "can never start");
 
-  await button(page, "Delete").click();
-  const dialog = page.getByRole("dialog");
-  await shows(dialog.getByRole("alert"), /cannot delete tasks/);
-  assert.ok(await button(dialog, "Delete").isDisabled());
-  await button(dialog, "Cancel").click();
-
-  await link(page, "Apply a file").click();
+  // No link leads to these pages, but a colleague may share their URLs.
+  await go(page, "#/apply");
   await page.getByLabel("Manifests").fill(JSON.stringify(task("by-viewer", "true")));
   await button(page, "Dry run").click();
   await shows(region(page, "Dry run"), /viewer.*cannot (create|patch)/);
 
-  await link(page, "Secrets").click();
+  await go(page, "#/secrets");
   await shows(page.getByRole("alert"), /viewer.*cannot (list|watch)/);
 
   await cluster.stoa(["auth", "revoke", "--user", "system:serviceaccount:default:viewer"]);
@@ -130,6 +125,18 @@ pageTest("a tenant sees its own namespace only", async (page) => {
   await open(page, "#/?namespace=default", "Overview");
   await page.getByText("Nothing to show").waitFor();
   assert.equal(await page.getByRole("main").getByRole("region").count(), 0);
+});
+
+pageTest("a button that has outlived its permission gives the reason", async (page) => {
+  const token = await cluster.newToken("former", "edit", "default");
+  await page.clock.setFixedTime(Date.now());
+  await signInWithToken(page, `${cluster.url}#/tasks/default/internal`, token);
+  await button(page, "Delete").waitFor();
+  await cluster.stoa(["delete", "rolebinding/former"]);
+  await button(page, "Delete").click();
+  const dialog = page.getByRole("dialog");
+  await shows(dialog.getByRole("alert"), /cannot delete tasks/);
+  assert.ok(await button(dialog, "Delete").isDisabled());
 });
 
 adminTest("a user who may list but not watch gets a list that is not live", async (page) => {

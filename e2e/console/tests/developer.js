@@ -114,7 +114,7 @@ tenantTest("a list keeps its rows in place while the pointer is over it", async 
 tenantTest("a longer name does not push a link in another column aside", async (page) => {
   await open(page, "#/pods", "Running");
   const name = "a-name-that-is-longer-than-those-of-the-other-pods";
-  await staysInPlace(link(row(page, /^web-/), "a1"), async () => {
+  await staysInPlace(row(page, /^web-/).getByText("a1", { exact: true }), async () => {
     await applyInShop(object("Pod", name, podSpec("exec sleep 1000")));
     await link(page, name).waitFor();
   });

@@ -58,7 +58,7 @@ pageTest("a viewer gets no terminal and no files, and finds no Secret", async (p
   const token = await cluster.newToken("viewer", "view", "default");
   await signInWithToken(page, `${cluster.url}#/tasks/default/worker?tab=terminal`, token);
   await shows(page.getByRole("alert"), "cannot create tasks.stoa.dev/exec");
-  await link(page, "Files").click();
+  await go(page, "#/tasks/default/worker?tab=files");
   await shows(page.getByRole("alert"), /viewer.*cannot create.*tasks\/exec/);
   await page.getByLabel("Find by name").fill("shop");
   await shows(page.getByRole("listbox"), "Deployments");

@@ -1,9 +1,8 @@
-// The buttons of the actions that apply to an object. One that the user may not use shows a lock.
+// The buttons of the actions that apply to an object, and that the user may use.
 
-import { denial } from "../cluster/access.js";
+import { isPermitted, onRulesChange } from "../cluster/access.js";
 import { ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { h, update } from "../dom.js";
-import { icon } from "../icons.js";
 import { cordon, drain, uncordon } from "./agent.js";
 import { resumeSchedule, runNow, suspend } from "./cron_job.js";
 import { remove } from "./delete.js";
@@ -18,37 +17,17 @@ import { restart, resume, rollBack, scale } from "./workload.js";
  * @param {AbortSignal} signal
  */
 export function actionBar(live, signal) {
-  const element = h("div", { class: "row invisible", role: "group", "aria-label": "Actions" });
-  /** Why each permission is missing; "" if it is not, or while that is unknown. @type {Map<string, string>} */
-  const denials = new Map();
-  let reviewsPending = 0;
+  const element = h("div", { class: "row", role: "group", "aria-label": "Actions" });
   const actionButton = (/** @type {Action} */ action, /** @type {number} */ at) => {
-    const key = JSON.stringify(action.permission);
-    if (!denials.has(key)) {
-      denials.set(key, "");
-      reviewsPending++;
-      denial(live, action.permission).then((reason) => {
-        denials.set(key, reason);
-        reviewsPending--;
-        render();
-      });
-    }
-    const title = denials.get(key) || null;
     const onclick = () => openAction(action, live, signal);
-    const props = {
-      key: at,
-      title,
-      onclick,
-      class: title ? "muted" : action === remove && "danger",
-    };
-    return h("button", props, title && icon("lock"), action.label);
+    return h("button", { key: at, onclick, class: action === remove && "danger" }, action.label);
   };
   const render = () => {
-    update(element, actionsOf(live).map(actionButton));
-    // A lock makes its button wider and moves the others, so they first appear with their locks.
-    if (reviewsPending === 0) element.classList.remove("invisible");
+    const actions = actionsOf(live).filter(({ permission }) => isPermitted(live, permission));
+    update(element, actions.map(actionButton));
   };
   live.follow(signal, render);
+  onRulesChange(render, signal);
   return element;
 }
 

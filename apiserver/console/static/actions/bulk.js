@@ -1,6 +1,7 @@
 // Actions on the selected rows of a list. Each object gets its own request and its own result.
 
 import { get } from "../api.js";
+import { isPermitted } from "../cluster/access.js";
 import { objectPath } from "../cluster/paths.js";
 import { ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { h, text, update } from "../dom.js";
@@ -53,11 +54,15 @@ const FORMS = {
  * @param {AbortSignal} signal
  */
 export function bulkButtons(selection, signal) {
-  const { type } = selection;
+  const { type, objects } = selection;
+  const mayAll = (/** @type {import("../cluster/access.js").Permission} */ permission) =>
+    objects.every((metadata) => isPermitted({ type, object: { metadata } }, permission));
   const labels = [
-    type.subresources.includes("scale") ? "Scale" : [],
-    ROLLOUT_TYPES.includes(type.id) ? "Restart" : [],
-    type.verbs.includes("delete") ? "Delete" : [],
+    type.subresources.includes("scale") && mayAll({ verb: "patch", subresource: "scale" })
+      ? "Scale"
+      : [],
+    ROLLOUT_TYPES.includes(type.id) && mayAll({ verb: "patch" }) ? "Restart" : [],
+    type.verbs.includes("delete") && mayAll({ verb: "delete" }) ? "Delete" : [],
   ].flat();
   return labels.map((label) =>
     button(label, () => open(label, selection, signal), { class: label === "Delete" && "danger" }),

@@ -1,7 +1,8 @@
 // The Services that select a workload's Pods, and the Ingress rules that lead to those Services.
 
-import { ApiError, request } from "../api.js";
+import { request } from "../api.js";
 import { query } from "../router.js";
+import { may } from "./access.js";
 import { addressOf, DEFAULT_PORTS, isBuiltin, readAgentPorts, rulesOf, urlOf } from "./ingress.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
@@ -56,12 +57,11 @@ export function addressReader(namespace, signal) {
  * @param {{api: string, plural: string, namespace: string, limit: number, includeObject?: string}} list
  * @param {{signal: AbortSignal, accept?: string}} options
  */
-export function listIfAllowed({ api, plural, namespace, ...params }, options) {
+export async function listIfAllowed({ api, plural, namespace, ...params }, options) {
+  const group = api.startsWith("apis/") ? `.${api.split("/")[1]}` : "";
+  if (!may("list", plural + group, namespace)) return null;
   const scope = namespace && `namespaces/${encodeURIComponent(namespace)}/`;
-  return request("GET", `/${api}/${scope}${plural}${query(params)}`, options).catch((error) => {
-    if (error instanceof ApiError && error.code === 403) return null;
-    throw error;
-  });
+  return await request("GET", `/${api}/${scope}${plural}${query(params)}`, options);
 }
 
 /**

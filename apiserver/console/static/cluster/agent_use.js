@@ -3,6 +3,7 @@
 import { poll } from "../api/poll.js";
 import { get } from "../api.js";
 import { query } from "../router.js";
+import { may } from "./access.js";
 
 /** @typedef {{cpus: number, mem: number}} AgentUse in cores and bytes */
 
@@ -10,13 +11,14 @@ import { query } from "../router.js";
 const INTERVAL_MS = 10_000;
 
 /**
- * Reports the use by agent. It has no agent that was not measured, and none at all if the user may
+ * Reports the use by agent. It has no agent that was not measured. It reports nothing if the user may
  * not read the history.
  * @param {string} name empty for all agents
  * @param {AbortSignal} signal
  * @param {(use: Map<string, AgentUse>) => void} onChange
  */
 export function followAgentUse(name, signal, onChange) {
+  if (!may("get", "usage.stoa.dev", "", "agents")) return;
   const load = async () => {
     const use = await readUse(name, signal).catch(() => null);
     if (!signal.aborted) onChange(use ?? new Map());

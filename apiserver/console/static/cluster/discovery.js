@@ -30,14 +30,40 @@ export async function discover() {
   return known;
 }
 
+/** Reads the types unless it has them. */
+export async function ensureDiscovered() {
+  if (known.length === 0) await discover();
+}
+
+/** The types of the last discovery. */
+export function knownTypes() {
+  return known;
+}
+
 /**
  * Finds a type by a name such as `tasks` or `Deployment.apps`.
  * @param {string} name
  */
 export function findType(name) {
+  return find(hasName(name));
+}
+
+/**
+ * Like {@link findType}, among the {@link knownTypes}.
+ * @param {string} name
+ */
+export function knownType(name) {
+  return known.find(hasName(name));
+}
+
+/**
+ * @param {string} name
+ * @returns {(type: ResourceType) => boolean}
+ */
+function hasName(name) {
   const [first = "", ...rest] = name.toLowerCase().split(".");
   const group = rest.join(".");
-  return find((type) => type.names.includes(first) && (!group || type.group === group));
+  return (type) => type.names.includes(first) && (!group || type.group === group);
 }
 
 /** @param {{apiVersion: string, kind: string}} object */

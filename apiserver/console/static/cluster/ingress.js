@@ -2,6 +2,7 @@
 
 import { get } from "../api.js";
 import { query } from "../router.js";
+import { may } from "./access.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {{host?: string, path?: string, pathType?: string, backend: any}} IngressRule */
@@ -48,6 +49,7 @@ export function isBuiltin({ metadata: { annotations = {} }, spec }) {
  * @returns {Promise<IngressPorts | undefined>}
  */
 export async function readAgentPorts(address, signal) {
+  if (!may("list", "agents.stoa.dev")) return;
   let next = "";
   do {
     const params = query({ limit: "500", continue: next });

@@ -1,8 +1,10 @@
 // Watches of one object, and of the few objects that belong to one.
 
+import { poll } from "../api/poll.js";
 import { ApiError, get, stream } from "../api.js";
 import { throttled } from "../lifetime.js";
 import { query } from "../router.js";
+import { may } from "./access.js";
 import { objectPath, pathOf } from "./paths.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
@@ -90,12 +92,18 @@ export function watchObject({ type, namespace, name }, signal, onObject, onError
       onError(new ApiError({ code: 404, message: `${type.kind} "${name}" was not found` }));
     }
   };
-  // A user may be allowed to get an object, but not to watch it.
-  const readOnce = (/** @type {ApiError} */ refusal) =>
-    get(path, signal).then((object) => {
-      onChange([object]);
-      onError(refusal);
-    }, onError);
+  const read = async () => {
+    try {
+      onChange([await get(path, signal)]);
+      return true;
+    } catch (error) {
+      if (error instanceof ApiError && error.code === 404) onChange([]);
+      else onError(error);
+      return false;
+    }
+  };
+  // A user may be allowed to get an object, but not to watch it. A tenant's pool is one.
+  if (!may("watch", type.id, namespace, name)) return void poll(signal, read);
   const fieldSelector = fieldEquals("metadata.name", name);
-  watchObjects(pathOf(type, namespace), { fieldSelector }, signal, onChange, readOnce);
+  watchObjects(pathOf(type, namespace), { fieldSelector }, signal, onChange, onError);
 }

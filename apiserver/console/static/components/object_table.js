@@ -1,6 +1,7 @@
 // A live table of objects. The server filters, sorts and pages it, as the URL's parameters say.
 
 import { get, stream } from "../api.js";
+import { may } from "../cluster/access.js";
 import { pathOf } from "../cluster/paths.js";
 import { h, text, update } from "../dom.js";
 import { number } from "../format.js";
@@ -201,6 +202,7 @@ function noRows({ type, namespace, only }, total) {
   if (only) return emptyState(title, "They appear here as soon as they exist.");
   const where =
     type.namespaced && namespace ? ["The namespace ", text(namespace), " has none. "] : [];
+  if (!may("create", type.id, type.namespaced ? namespace : "")) return emptyState(title, where);
   return emptyState(
     title,
     where,

@@ -1,5 +1,6 @@
 // The rows of a list that the user has selected, and the bar with the actions on them.
 
+import { isPermitted } from "../cluster/access.js";
 import { h, update } from "../dom.js";
 import { number } from "../format.js";
 import { errorState } from "../widgets.js";
@@ -41,8 +42,9 @@ export class RowSelection {
 
   /** @param {ViewMetadata} [object] by default, the checkbox is for all rows */
   checkbox(object) {
-    if (!this.#type.verbs.includes("delete")) return null;
-    const uids = (object ? [object] : this.#shown).map(({ uid }) => uid);
+    const rows = (object ? [object] : this.#shown).filter((row) => mayChange(this.#type, row));
+    if (rows.length === 0) return null;
+    const uids = rows.map(({ uid }) => uid);
     const checked = uids.every((uid) => this.#uids.has(uid));
     const label = object ? `Select ${object.name}` : "Select all rows";
     const onchange = () => this.#set(uids, !checked);
@@ -72,4 +74,18 @@ export class RowSelection {
       update(this.element, errorState(error));
     }
   }
+}
+
+/**
+ * Returns true if the user may use one of the bulk actions on an object.
+ * @param {import("../cluster/discovery.js").ResourceType} type
+ * @param {ViewMetadata} metadata
+ */
+function mayChange(type, metadata) {
+  const permissions = [
+    ...(type.verbs.includes("delete") ? [{ verb: "delete" }] : []),
+    ...(type.subresources.includes("scale") ? [{ verb: "patch", subresource: "scale" }] : []),
+    ...(type.group === "apps" ? [{ verb: "patch" }] : []),
+  ];
+  return permissions.some((permission) => isPermitted({ type, object: { metadata } }, permission));
 }

@@ -1,6 +1,7 @@
 // The usage history of a task, agent or pool: charts of CPU and memory, used against allocated.
 
 import { get } from "../api.js";
+import { may } from "../cluster/access.js";
 import { h, text, update } from "../dom.js";
 import { bytes, count, duration, percent } from "../format.js";
 import { restartable } from "../lifetime.js";
@@ -29,6 +30,11 @@ const ROUTES = {
   Node: "agents",
   ResourcePool: "pools",
 };
+
+/** @param {UsageChartOptions} options */
+export function mayReadUsage({ kind, namespace }) {
+  return may("get", "usage.stoa.dev", namespace, ROUTES[kind]);
+}
 
 /**
  * @param {UsageChartOptions} options

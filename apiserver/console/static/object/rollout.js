@@ -2,6 +2,7 @@
 
 import { openAction } from "../actions/dialog.js";
 import { rollBack } from "../actions/workload.js";
+import { isPermitted } from "../cluster/access.js";
 import { revisionSource, revisionsOf, rolloutProgress } from "../cluster/rollout.js";
 import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
@@ -48,7 +49,8 @@ export function revisionsTab(live, signal) {
       since(creationTimestamp),
       isCurrent
         ? badge("Current", "ok")
-        : button("Roll back", choose, { "aria-label": `Roll back to revision ${number}` }),
+        : isPermitted(live, rollBack().permission) &&
+          button("Roll back", choose, { "aria-label": `Roll back to revision ${number}` }),
     ];
   };
   const render = () => {

@@ -1,5 +1,6 @@
 // The first tab of an object: why it is in its state, its fields, and its timeline.
 
+import { isPermitted, may } from "../cluster/access.js";
 import { ROLLOUT_TYPES, rolloutProgress } from "../cluster/rollout.js";
 import { poolWeight } from "../components/pool_weight.js";
 import { whyPanel } from "../components/why.js";
@@ -57,6 +58,7 @@ export function summaryTab(live, signal) {
     else why.refresh();
   });
   const isPool = type.id === "resourcepools.stoa.dev";
+  const { namespace } = live.object.metadata;
   const main = h(
     "div",
     { class: "stack loads-in-order" },
@@ -64,15 +66,28 @@ export function summaryTab(live, signal) {
     type.id === "agents.stoa.dev" && allocationCard(live.object.metadata.name, signal),
     isIngress && rulesCard(live, signal),
     whyCard,
-    ROLLOUT_TYPES.includes(type.id) && [workloadUsageCard(live, signal), networkCard(live, signal)],
-    type.id === "persistentvolumeclaims" && claimUsageCard(live, signal),
-    type.id === "frameworks.stoa.dev" && offerCards(live, signal),
-    isPool && card("Weight", poolWeight({ pool: live.object.metadata.name }, signal)),
-    type.id === "services" && endpointsCard(live.object, signal),
+    ROLLOUT_TYPES.includes(type.id) && [
+      may("list", "pods.metrics.k8s.io", namespace) && workloadUsageCard(live, signal),
+      may("list", "services", namespace) && networkCard(live, signal),
+    ],
+    type.id === "persistentvolumeclaims" &&
+      may("list", "usage.stoa.dev", namespace) &&
+      claimUsageCard(live, signal),
+    type.id === "frameworks.stoa.dev" &&
+      may("watch", "offers.stoa.dev", namespace) &&
+      offerCards(live, signal),
+    isPool &&
+      isPermitted(live, { verb: "patch" }) &&
+      card("Weight", poolWeight({ pool: live.object.metadata.name }, signal)),
+    type.id === "services" &&
+      may("watch", "endpointslices.discovery.k8s.io", namespace) &&
+      endpointsCard(live.object, signal),
     (type.id === "secrets" || type.id === "configmaps") && dataCard(live, signal),
     details,
     conditions,
-    type.id === "agents.stoa.dev" && imagesCard(path, signal),
+    type.id === "agents.stoa.dev" &&
+      isPermitted(live, { verb: "get", subresource: "images" }) &&
+      imagesCard(path, signal),
   );
   return h("div", { class: "summary" }, main, timelineCard(live, signal));
 }

@@ -1,11 +1,12 @@
 // The tabs that an object's page has, by the object's type.
 
-import { discover, findType, shortName } from "../cluster/discovery.js";
+import { EXEC, isPermitted, may } from "../cluster/access.js";
+import { discover, findType, knownType, shortName } from "../cluster/discovery.js";
 import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { fieldEquals } from "../cluster/watch.js";
 import { objectTable } from "../components/object_table.js";
 
-import { usageCharts } from "../components/usage_chart.js";
+import { mayReadUsage, usageCharts } from "../components/usage_chart.js";
 import { h, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
 import { followParams, navigateWith } from "../router.js";
@@ -21,7 +22,7 @@ import { yamlTab } from "./yaml.js";
 
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
 /** @typedef {import("../components/object_table.js").TableOptions["only"]} Filter */
-/** @typedef {{id: string, title: string, build: (signal: AbortSignal) => HTMLElement | Promise<HTMLElement>}} Tab */
+/** @typedef {{id: string, title: string, isOffered: boolean, build: (signal: AbortSignal) => HTMLElement | Promise<HTMLElement>}} Tab */
 
 const RUNS = ["tasks.stoa.dev", "pods"];
 
@@ -34,6 +35,7 @@ const WORKLOADS = [
 const WITH_USAGE = [...RUNS, "agents.stoa.dev", "nodes", "resourcepools.stoa.dev"];
 
 /**
+ * A tab is offered if the user may read what it shows.
  * @param {LiveObject} live
  * @param {string} scope the namespace of the lists on the page of a cluster-scoped object
  * @returns {Tab[]}
@@ -41,34 +43,70 @@ const WITH_USAGE = [...RUNS, "agents.stoa.dev", "nodes", "resourcepools.stoa.dev
 export function tabsOf(live, scope) {
   const { type, object } = live;
   const { namespace, name, uid } = object.metadata;
-  /** @type {(title: string, build: Tab["build"]) => Tab} */
-  const tab = (title, build) => ({ id: title.toLowerCase(), title, build });
+  /** @type {(title: string, build: Tab["build"], isOffered?: boolean) => Tab} */
+  const tab = (title, build, isOffered = true) => ({
+    id: title.toLowerCase(),
+    title,
+    isOffered,
+    build,
+  });
   /** @type {(title: string, within: string, only: Filter) => Tab} */
   const list = (title, within, only) =>
-    tab(title, (signal) => tableOf(title, within, only, signal));
+    tab(title, (signal) => tableOf(title, within, only, signal), mayList(title, within));
   const events = eventSource(object);
   const isCustom = type.group.includes(".") && !/(^|\.)(k8s\.io|stoa\.dev)$/.test(type.group);
 
   const usage = { kind: type.kind, namespace, name, ...(type.kind === "Task" && { uid }) };
+  const mayExec = isPermitted(live, EXEC);
+  const revisions = type.id === "deployments.apps" ? "replicasets" : "controllerrevisions";
   return [
     tab("Summary", (signal) => summaryTab(live, signal)),
     related(live).map(([title, only]) => list(title, namespace ?? scope, only)),
     isCustom ? tab("Children", (signal) => childrenTab(live, scope, signal)) : [],
-    ROLLOUT_TYPES.includes(type.id) ? tab("Revisions", (signal) => revisionsTab(live, signal)) : [],
+    ROLLOUT_TYPES.includes(type.id)
+      ? tab("Revisions", (signal) => revisionsTab(live, signal), mayList(revisions, namespace))
+      : [],
     WORKLOADS.includes(type.id)
-      ? tab("Logs", (signal) => workloadLogsTab(live, related(live)[0], signal))
+      ? tab(
+          "Logs",
+          (signal) => workloadLogsTab(live, related(live)[0], signal),
+          mayReadLogs(related(live)[0][0], namespace),
+        )
       : [],
     RUNS.includes(type.id)
       ? [
-          tab("Logs", (signal) => logsTab(live, signal)),
-          tab("Terminal", (signal) => terminalTab(live, signal)),
-          tab("Files", (signal) => filesTab(live, signal)),
+          tab(
+            "Logs",
+            (signal) => logsTab(live, signal),
+            isPermitted(live, { verb: "get", subresource: "log" }),
+          ),
+          tab("Terminal", (signal) => terminalTab(live, signal), mayExec),
+          tab("Files", (signal) => filesTab(live, signal), mayExec),
         ]
       : [],
-    WITH_USAGE.includes(type.id) ? tab("Usage", (signal) => usageCharts(usage, signal)) : [],
+    WITH_USAGE.includes(type.id)
+      ? tab("Usage", (signal) => usageCharts(usage, signal), mayReadUsage(usage))
+      : [],
     list("Events", events.namespace, events.selectors),
     tab("YAML", (signal) => yamlTab(live, signal)),
   ].flat();
+}
+
+/**
+ * @param {string} typeName
+ * @param {string | undefined} namespace
+ */
+function mayList(typeName, namespace) {
+  const type = knownType(typeName);
+  return !type || may("list", type.id, type.namespaced ? namespace : "");
+}
+
+/**
+ * @param {string} typeName of Pods or Tasks
+ * @param {string | undefined} namespace
+ */
+function mayReadLogs(typeName, namespace) {
+  return mayList(typeName, namespace) && may("get", `${knownType(typeName)?.id}/log`, namespace);
 }
 
 /**
@@ -132,19 +170,29 @@ async function tableOf(typeName, namespace, only, signal) {
  * @param {AbortSignal} signal
  */
 async function childrenTab({ object: { metadata } }, scope, signal) {
-  const types = (await discover()).filter(({ verbs }) => verbs.includes("watch"));
+  const types = (await discover()).filter(
+    ({ id, verbs }) => verbs.includes("watch") && mayList(id, metadata.namespace ?? scope),
+  );
   const options = [...new Set(types.map(shortName))].sort().map((name) => [name]);
   const [picker, table] = [h("div"), h("div")];
   const nextTable = restartable(signal);
   let shown = "";
-  followParams(signal, async ({ type = "pods" }) => {
-    if (type === shown) return;
-    shown = type;
-    const choose = (/** @type {string} */ chosen) =>
-      navigateWith({ type: chosen, sortBy: null, page: null });
-    update(picker, select("Type", options, type, choose));
-    const built = tableOf(type, metadata.namespace ?? scope, { owner: metadata.uid }, nextTable());
-    table.replaceChildren(await built.catch(errorState));
-  });
+  followParams(
+    signal,
+    async ({ type = mayList("pods", metadata.namespace ?? scope) ? "pods" : options[0]?.[0] }) => {
+      if (type === shown) return;
+      shown = type;
+      const choose = (/** @type {string} */ chosen) =>
+        navigateWith({ type: chosen, sortBy: null, page: null });
+      update(picker, select("Type", options, type, choose));
+      const built = tableOf(
+        type,
+        metadata.namespace ?? scope,
+        { owner: metadata.uid },
+        nextTable(),
+      );
+      table.replaceChildren(await built.catch(errorState));
+    },
+  );
   return h("div", { class: "stack" }, picker, table);
 }

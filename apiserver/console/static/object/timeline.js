@@ -1,5 +1,6 @@
 // What happened to an object, from its events, its conditions and the times in its status.
 
+import { may } from "../cluster/access.js";
 import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
 import { withoutEscapes } from "../format.js";
@@ -47,9 +48,11 @@ export function timelineCard(live, signal) {
     render();
   };
   const { namespace, selectors } = eventSource(live.object);
-  watchObjects(`/api/v1/namespaces/${namespace}/events`, selectors, signal, onEvents, (error) =>
-    update(refusal, "Without events: ", text(error.message)),
-  );
+  if (may("watch", "events", namespace)) {
+    watchObjects(`/api/v1/namespaces/${namespace}/events`, selectors, signal, onEvents, (error) =>
+      update(refusal, "Without events: ", text(error.message)),
+    );
+  }
   live.follow(signal, render);
   return card("Timeline", list, refusal);
 }

@@ -1,6 +1,6 @@
 // An object's YAML, kept current until the user edits it.
 
-import { denial } from "../cluster/access.js";
+import { denial, isPermitted } from "../cluster/access.js";
 import { readYaml, replaceField } from "../cluster/edit.js";
 import { h, update } from "../dom.js";
 import { restartable, throttled } from "../lifetime.js";
@@ -55,6 +55,7 @@ function yamlViewer(live, onEdit, signal) {
     loading(),
   );
   const isSecret = live.type.id === "secrets";
+  const isEditable = live.type.verbs.includes("patch") && isPermitted(live, { verb: "patch" });
   let isHidden = isSecret;
   let yaml = "";
   const edit = async () => {
@@ -70,11 +71,11 @@ function yamlViewer(live, onEdit, signal) {
     update(
       toolbar,
       isSecret && button(isHidden ? "Show values" : "Hide values", toggle),
-      !isHidden && live.type.verbs.includes("patch") && button("Edit", edit),
+      !isHidden && isEditable && button("Edit", edit),
       h(
         "span",
         { class: "muted push" },
-        isHidden ? "Show the values to edit them." : "managedFields is not shown.",
+        isHidden && isEditable ? "Show the values to edit them." : "managedFields is not shown.",
       ),
     );
     update(code, highlighted(isHidden ? withoutValues(yaml, live.object) : yaml));

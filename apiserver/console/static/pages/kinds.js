@@ -1,5 +1,6 @@
-// Every resource type that can be listed, by API group.
+// Every resource type that the user may list, by API group.
 
+import { may } from "../cluster/access.js";
 import { discover, shortName } from "../cluster/discovery.js";
 import { h } from "../dom.js";
 import { listLink } from "../router.js";
@@ -10,7 +11,9 @@ import { card } from "../widgets.js";
 export async function kindsPage({ namespace }) {
   const all = (await discover()).filter(({ verbs }) => verbs.includes("watch"));
   // Of several versions, the first is the preferred one.
-  const types = all.filter((type) => all.find(({ id }) => id === type.id) === type);
+  const types = all
+    .filter((type) => all.find(({ id }) => id === type.id) === type)
+    .filter((type) => may("list", type.id, type.namespaced ? namespace : ""));
   const groups = [...new Set(types.map(({ group }) => group))].map((group) => {
     const members = types.filter((type) => type.group === group);
     const items = members

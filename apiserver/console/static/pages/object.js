@@ -90,7 +90,9 @@ function tabbed(live, scope, signal) {
     shown = current.id;
     update(
       bar,
-      tabs.map(({ id, title }, at) => {
+      tabs.map(({ id, title, isOffered }, at) => {
+        // A shared URL may name a tab that is not offered. It then shows the server's reason.
+        if (!isOffered && id !== shown) return null;
         const href = objectLink(shortName(live.type), namespace, name, { tab: at > 0 ? id : null });
         return h("a", { href, "aria-current": id === shown && "page" }, title);
       }),

@@ -1,12 +1,14 @@
 // What surrounds every page: the sidebar, the top bar and the connection banner.
 
 import { onConnection, selfNamespaces, signOut } from "../api.js";
+import { onRulesChange } from "../cluster/access.js";
 import { h, text, update } from "../dom.js";
 import { dateTime } from "../format.js";
 import { icon } from "../icons.js";
 import { currentRoute, link, linkWith } from "../router.js";
 import { button, errorState, notice, select } from "../widgets.js";
 import { navigation } from "./navigation.js";
+import { mayOpen } from "./page_access.js";
 import { searchBox } from "./search.js";
 import { themePicker } from "./theme.js";
 
@@ -24,7 +26,7 @@ export function frame({ user, access }, signal) {
   const tools = h("div", { class: "tools" });
   const apply = h(
     "a",
-    { class: "button primary apply", "aria-label": "Apply a file" },
+    { class: "button primary apply", "aria-label": "Apply a file", hidden: true },
     icon("upload"),
     h("span", null, "Apply a file"),
   );
@@ -51,6 +53,7 @@ export function frame({ user, access }, signal) {
       ...names.map((name) => [name]),
     ];
     apply.href = link(["apply"], { namespace });
+    apply.hidden = !mayOpen(apply.hash);
     update(tools, options.length > 0 && select("Namespace", options, namespace, chooseNamespace));
   };
   const chooseNamespace = (/** @type {string} */ chosen) => {
@@ -67,6 +70,7 @@ export function frame({ user, access }, signal) {
   };
   tools.addEventListener("pointerenter", refresh);
   tools.addEventListener("focusin", refresh);
+  onRulesChange(() => main.hasChildNodes() && render(), signal);
 
   const skip = button("Skip to content", () => main.focus(), { class: "skip" });
   const header = h(
@@ -84,6 +88,8 @@ export function frame({ user, access }, signal) {
   return {
     elements: [header, nav, main],
     main,
+    /** The namespace of a URL that names none; empty for all. */
+    defaultNamespace: () => (access.allNamespaces ? "" : namespace),
     setLocation(/** @type {{section: string, namespace: string | null}} */ place) {
       section = place.section;
       namespace = place.namespace ?? namespace;

@@ -4,6 +4,7 @@ import { isCustom } from "../cluster/discovery.js";
 import { h } from "../dom.js";
 import { icon } from "../icons.js";
 import { link } from "../router.js";
+import { mayOpen } from "./page_access.js";
 
 /** @typedef {[id: string, title: string, icon: import("../icons.js").IconName]} Entry */
 
@@ -88,17 +89,23 @@ export function qualifiedTitle(type) {
 }
 
 /**
+ * The entries that the user may open.
  * @param {string} section the id of the current entry
  * @param {string} namespace
  */
 export function navigation(section, namespace) {
   const item = (/** @type {Entry} */ [id, title, symbol]) => {
     const href = link([id.split(".")[0]], { namespace });
+    if (!mayOpen(href)) return [];
     const props = { href, "aria-current": id === section && "page" };
     return h("li", null, h("a", props, icon(symbol), title));
   };
-  return GROUPS.map(([title, entries]) => [
-    title && h("p", { "aria-hidden": "true" }, title),
-    h("ul", { "aria-label": title || null }, entries.map(item)),
-  ]);
+  return GROUPS.map(([title, entries]) => {
+    const items = entries.flatMap(item);
+    if (items.length === 0) return [];
+    return [
+      title && h("p", { "aria-hidden": "true" }, title),
+      h("ul", { "aria-label": title || null }, items),
+    ];
+  });
 }

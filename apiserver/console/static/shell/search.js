@@ -1,6 +1,7 @@
 // The header's search for objects of all kinds by name. `/` and Ctrl+K move the focus to it.
 
 import { get } from "../api.js";
+import { mayAfterReview } from "../cluster/access.js";
 import { findType, shortName } from "../cluster/discovery.js";
 import { h, text, update } from "../dom.js";
 import { number } from "../format.js";
@@ -128,15 +129,20 @@ async function results(name, access, signal) {
     /** @type {(id: number | string, href: string, ...label: import("../dom.js").Child[]) => HTMLElement} */
     const option = (id, href, ...label) =>
       h("a", { id: `match-${at}-${id}`, role: "option", tabindex: -1, href }, ...label);
-    const options = items.map(({ namespace, name }, index) => {
+    const options = items.map(async ({ namespace, name }, index) => {
       const place = namespace && [" ", h("span", { class: "muted" }, text(namespace))];
-      return option(index, objectLink(shortName(type), namespace, name), text(name), place);
+      // A user who may only list the object sees its row.
+      const href = (await mayAfterReview("get", type.id, namespace, name))
+        ? objectLink(shortName(type), namespace, name)
+        : listLink(shortName(type), { namespace, search: name });
+      return option(index, href, text(name), place);
     });
     const namespace = named || (access.allNamespaces ? "" : items[0].namespace);
     const all = listLink(shortName(type), { namespace, search });
     const more = total > items.length && option("all", all, `See all ${number(total)}…`);
     const title = h("p", { "aria-hidden": "true" }, qualifiedTitle(type));
-    return h("div", { role: "group", "aria-label": qualifiedTitle(type) }, title, options, more);
+    const props = { role: "group", "aria-label": qualifiedTitle(type) };
+    return h("div", props, title, await Promise.all(options), more);
   });
   const none = kinds.length === 0 ? "No object that you may list has this in its name." : "";
   const partial = "There may be more. Type NAMESPACE/NAME to look in one namespace.";
