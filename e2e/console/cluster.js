@@ -10,6 +10,8 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { apiClient } from "./api_client.js";
 
+/** @typedef {{pid: number, apiAddress: string, reachable: boolean}} Member */
+
 export const REPOSITORY = fileURLToPath(new URL("../..", import.meta.url));
 
 const STOA = resolve(process.env.STOA_BIN ?? join(REPOSITORY, "target/debug/stoa"));
@@ -107,9 +109,47 @@ export class LocalCluster {
     return apiClient(this.server, await this.newToken("operator", "cluster-admin"), { ca });
   }
 
+  /** @returns {Promise<Member[]>} */
+  async members() {
+    return JSON.parse(await this.stoa(["member", "list", "-o", "json"])).items;
+  }
+
   /** Kills the first server with SIGKILL. `stoa up` starts it again. */
   async killServer() {
-    const members = JSON.parse(await this.stoa(["member", "list", "-o", "json"]));
-    process.kill(members.items[0].pid, "SIGKILL");
+    const [first] = await this.members();
+    process.kill(first.pid, "SIGKILL");
+  }
+
+  /**
+   * @param {Member} member
+   * @param {() => Promise<void>} during
+   */
+  whileHung({ pid }, during) {
+    return whileStopped(pid, during);
+  }
+
+  /**
+   * Kills servers, and lets `stoa up` start them again only afterwards.
+   * @param {Member[]} members
+   * @param {() => Promise<void>} during
+   */
+  whileKilled(members, during) {
+    return whileStopped(Number(this.#up.pid), () => {
+      for (const { pid } of members) process.kill(pid, "SIGKILL");
+      return during();
+    });
+  }
+}
+
+/**
+ * @param {number} pid
+ * @param {() => Promise<void>} during
+ */
+async function whileStopped(pid, during) {
+  process.kill(pid, "SIGSTOP");
+  try {
+    await during();
+  } finally {
+    process.kill(pid, "SIGCONT");
   }
 }

@@ -1,10 +1,10 @@
 // The client of the API: requests, streams that reconnect, and the session that they use.
 
+import { withDeadline } from "./api/deadline.js";
 import { ApiError, failure, get, KEY_NAME, noResponse, request, setKey } from "./api/request.js";
-import { retry } from "./api/stream.js";
 
 export { ApiError, get, onSessionChange, request, sessionEnd } from "./api/request.js";
-export { onConnection, stream, streamText } from "./api/stream.js";
+export { stream, streamText } from "./api/stream.js";
 
 /**
  * @typedef {object} Session
@@ -42,7 +42,7 @@ export function selfNamespaces(signal) {
  */
 export async function session() {
   if (!localStorage.getItem(KEY_NAME)) return null;
-  return await retry(() => get(SESSION_PATH)).catch((error) => {
+  return await get(SESSION_PATH).catch((error) => {
     if (error instanceof ApiError && error.code === 401) return null;
     throw error;
   });
@@ -63,7 +63,9 @@ export function keepRenewed(signal) {
  */
 export async function signIn(body) {
   const init = { method: "POST", headers: { "content-type": "application/json" } };
-  const sent = fetch(SESSION_PATH, { ...init, body: JSON.stringify(body) });
+  const sent = withDeadline((signal) =>
+    fetch(SESSION_PATH, { ...init, body: JSON.stringify(body), signal }),
+  );
   const response = await sent.catch(() => noResponse(null));
   if (!response.ok) throw await failure(response);
   setKey((await response.json()).key);

@@ -1,5 +1,6 @@
 // Starts the console: signs in, builds the frame, and shows the page of the current URL.
 
+import { waitForQuorum } from "./api/connection.js";
 import { hasOidcResponse } from "./api/oidc.js";
 import { keepRenewed, onSessionChange, selfNamespaces, session } from "./api.js";
 import { findType } from "./cluster/discovery.js";
@@ -12,6 +13,7 @@ import { overviewPage } from "./pages/overview.js";
 import { keepPointerTarget } from "./pointer.js";
 import { currentRoute, replaceParams } from "./router.js";
 import { clusterName, frame } from "./shell/frame.js";
+import { outageBanner } from "./shell/outage_banner.js";
 import { guardLinks, loadAccess } from "./shell/page_access.js";
 import { applyTheme } from "./shell/theme.js";
 import { button, emptyState, errorState, refreshAges } from "./widgets.js";
@@ -40,6 +42,8 @@ setTimeout(loadLaterPages, LATER_PAGES_DELAY_MS);
 /** Shows the sign-in page or the console, depending on the session. */
 async function start() {
   const signal = nextSession();
+  // The requests below wait for the end of an outage.
+  document.body.prepend(outageBanner(signal));
   try {
     const isSigningIn = currentRoute().segments[0] === "login" || hasOidcResponse();
     const user = isSigningIn ? null : await session();
@@ -123,12 +127,12 @@ async function buildPage({ segments: [first = "", ...names], namespace, access }
   if (first === "") return scoped(overviewPage({ namespace }, signal));
   if (first === "kinds") return scoped(await kindsPage({ namespace }));
   if (first === "apply") {
-    const { applyPage } = await LATER_PAGES.apply();
+    const { applyPage } = await LATER_PAGES.apply().catch(reloadAfterOutage);
     signal.throwIfAborted();
     return scoped(applyPage({ namespace }, signal));
   }
   if (first === "schedule") {
-    const { schedulePage } = await LATER_PAGES.schedule();
+    const { schedulePage } = await LATER_PAGES.schedule().catch(reloadAfterOutage);
     signal.throwIfAborted();
     return scoped(schedulePage({ namespace }, signal));
   }
@@ -145,11 +149,26 @@ async function buildPage({ segments: [first = "", ...names], namespace, access }
   }
   // The events of a cluster-scoped object are in `default`.
   const eventAccess = !type.namespaced && loadAccess("default");
-  const [{ objectPage }] = await Promise.all([LATER_PAGES.object(), eventAccess]);
+  const [{ objectPage }] = await Promise.all([
+    LATER_PAGES.object().catch(reloadAfterOutage),
+    eventAccess,
+  ]);
   signal.throwIfAborted();
   const own = (type.namespaced && names[0]) || "";
   const scope = access.allNamespaces ? "" : namespace;
   return { element: objectPage({ type, namespace: own, name, scope }, signal), section: type.id };
+}
+
+/**
+ * A module that an outage has kept from loading needs a new document.
+ * @param {unknown} error
+ * @returns {Promise<never>}
+ */
+async function reloadAfterOutage(error) {
+  const { hash } = location;
+  const wasOutage = await waitForQuorum(0);
+  if (wasOutage && location.hash === hash) location.reload();
+  throw error;
 }
 
 /** @param {HTMLElement[]} content */

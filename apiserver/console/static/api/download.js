@@ -15,8 +15,8 @@ const URL_LIFETIME_MS = 60_000;
  * @param {AbortSignal} signal
  */
 export async function readBlob(path, bytesMax, signal) {
-  const response = await send(signal, (key) =>
-    fetch(path, { headers: { [KEY_NAME]: key }, signal, cache: "no-store" }),
+  const response = await send(signal, (key, deadline) =>
+    fetch(path, { headers: { [KEY_NAME]: key }, signal: deadline, cache: "no-store" }),
   );
   const reader = response.body?.getReader();
   const chunks = [];

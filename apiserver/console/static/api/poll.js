@@ -1,5 +1,7 @@
 // Repeats a request for something that the server computes on demand, and that has no watch.
 
+import { nextRecovery } from "./connection.js";
+
 /** The causes lie in other objects, which the page does not watch. */
 const INTERVAL_MS = 3000;
 
@@ -32,10 +34,12 @@ export function poll(signal, load, intervalMs = INTERVAL_MS) {
     if (document.hidden) return;
     [isLoading, isStale] = [true, false];
     const start = performance.now();
+    const recovery = nextRecovery();
     const isLoaded = await load();
     if (signal.aborted) return;
     const end = performance.now();
-    durations = [...durations.slice(1), end - start];
+    // A request that has waited for the end of an outage is not slow.
+    durations = [...durations.slice(1), recovery.aborted ? 0 : end - start];
     const gap = Math.max(GAP_MS, IDLE_FACTOR * Math.min(...durations));
     notBefore = end + (isLoaded ? gap : Math.min(gap, FAILURE_GAP_MAX_MS));
     isLoading = false;

@@ -13,7 +13,11 @@ export function socketFetch(path, { key, accept, signal }) {
     const protocols = ["binary.k8s.io", `stoa-session-key.${key}`, `accept.${encoded}`];
     const socket = new WebSocket(location.origin.replace("http", "ws") + path, protocols);
     socket.binaryType = "arraybuffer";
-    const close = () => socket.close();
+    // On a dead connection, the event `close` comes much later.
+    const close = () => {
+      socket.close();
+      reject(signal.reason);
+    };
     signal.addEventListener("abort", close);
     let status = 0;
     let isComplete = false;

@@ -1,6 +1,8 @@
-// Watches and logs that reconnect, and the connection state that follows from them.
+// Watches and logs that reconnect.
 
-import { ApiError, KEY_NAME, noResponse, send } from "./request.js";
+import { endOutage, nextRecovery, startOutage, waitForResponse } from "./connection.js";
+import { isTimeout } from "./deadline.js";
+import { ApiError, KEY_NAME, noResponse, send, UNAVAILABLE_CODES } from "./request.js";
 import { socketFetch } from "./socket_fetch.js";
 
 /**
@@ -9,10 +11,11 @@ import { socketFetch } from "./socket_fetch.js";
  * @property {() => void} [onOpen] called before the first data of each connection
  */
 
-/** @typedef {{connected: boolean, reason: string}} ConnectionState */
+/** @typedef {{signal: AbortSignal, onConnected: () => void}} Connection */
+/** @typedef {(connection: Connection) => Promise<void>} Attempt */
 
-/** No response, an expired watch, too many requests, or no leader. */
-const TRANSIENT_CODES = [0, 410, 429, 502, 503, 504];
+/** Also an expired watch, and too many requests. */
+const TRANSIENT_CODES = [...UNAVAILABLE_CODES, 410, 429];
 
 const BACKOFF_MIN_MS = 250;
 const BACKOFF_MAX_MS = 2000;
@@ -24,14 +27,10 @@ const usesSockets =
     .getEntriesByType("navigation")
     .some((entry) => "nextHopProtocol" in entry && entry.nextHopProtocol === "http/1.1");
 
-const events = new EventTarget();
-
-/** Why each of the streams that wait to reconnect was interrupted. @type {Map<object, string>} */
-const interrupted = new Map();
-
 /**
  * Passes each JSON line of a watch to `onMessage` until the signal aborts. Connects again when the
- * watch ends or the server is unavailable, so its first messages come again.
+ * watch ends, is silent until its deadline, or the server is unavailable, so its first messages come
+ * again.
  * @param {string | (() => string)} path a function is called for each connection
  * @param {AbortSignal} signal
  * @param {(message: any) => void} onMessage
@@ -39,10 +38,11 @@ const interrupted = new Map();
  * @param {StreamOptions} [options]
  */
 export function stream(path, signal, onMessage, onError, options = {}) {
-  const watch = async (/** @type {() => void} */ onConnected) => {
+  /** @type {Attempt} */
+  const watch = async (connection) => {
     let partial = "";
     const jsonOptions = { accept: "application/json", ...options };
-    for await (const chunk of open(path, signal, jsonOptions, onConnected)) {
+    for await (const chunk of open(path, jsonOptions, connection)) {
       const lines = chunk.split("\n");
       lines[0] = partial + lines[0];
       partial = lines.pop() ?? "";
@@ -56,7 +56,7 @@ export function stream(path, signal, onMessage, onError, options = {}) {
   };
   const forever = async () => {
     for (;;) {
-      await retry(watch);
+      await retry(watch, signal);
       await backoff(0);
     }
   };
@@ -74,50 +74,39 @@ export function stream(path, signal, onMessage, onError, options = {}) {
  */
 export function streamText(path, signal, onText, onError, options = {}) {
   let hasStarted = false;
-  const read = async (/** @type {() => void} */ onConnected) => {
-    for await (const chunk of open(path, signal, options, onConnected)) {
+  /** @type {Attempt} */
+  const read = async (connection) => {
+    for await (const chunk of open(path, { ...options, mayBeQuiet: true }, connection)) {
       hasStarted = true;
       onText(chunk);
     }
   };
   // A first 503 says that the task's agent is down, which is no matter of the connection.
   const isRetried = (/** @type {ApiError} */ error) => hasStarted || error.code === 0;
-  return retry(read, isRetried).catch((error) => report(error, signal, onError));
+  return retry(read, signal, isRetried).catch((error) => report(error, signal, onError));
 }
 
 /**
- * Calls `listener` when a stream is interrupted, and when all are connected again.
- * @param {(state: ConnectionState) => void} listener
+ * Repeats `attempt` while it fails because the server is unavailable, and after each outage.
+ * @param {Attempt} attempt
  * @param {AbortSignal} signal
- */
-export function onConnection(listener, signal) {
-  const notify = () => {
-    const [reason = ""] = interrupted.values();
-    listener({ connected: interrupted.size === 0, reason });
-  };
-  events.addEventListener("connection", notify, { signal });
-}
-
-/**
- * Repeats `attempt` while it fails because the server is unavailable.
- * @template T
- * @param {(onConnected: () => void) => Promise<T>} attempt
  * @param {(error: ApiError) => boolean} [isRetried]
  */
-export async function retry(attempt, isRetried = () => true) {
-  const id = {};
-  const onConnected = () => interrupted.delete(id) && events.dispatchEvent(new Event("connection"));
+async function retry(attempt, signal, isRetried = () => true) {
+  const onConnected = () => endOutage(attempt);
   try {
     for (let failures = 0; ; failures++) {
+      const recovery = nextRecovery();
       try {
-        return await attempt(onConnected);
+        return await attempt({ signal: AbortSignal.any([signal, recovery]), onConnected });
       } catch (error) {
+        signal.throwIfAborted();
+        if (recovery.aborted) continue;
         const isTransient = error instanceof ApiError && TRANSIENT_CODES.includes(error.code);
         if (!isTransient || !isRetried(error)) throw error;
-        interrupted.set(id, error.message);
-        events.dispatchEvent(new Event("connection"));
+        startOutage(attempt, error.message);
         await backoff(failures);
-        await serverResponds();
+        await waitForResponse();
       }
     }
   } finally {
@@ -126,29 +115,32 @@ export async function retry(attempt, isRetried = () => true) {
 }
 
 /**
- * Yields the text of one response.
+ * Yields the text of one response, until it ends or its deadline passes.
  * @param {string | (() => string)} path
- * @param {AbortSignal} signal
- * @param {StreamOptions} options
- * @param {() => void} onConnected
+ * @param {StreamOptions & {mayBeQuiet?: boolean}} options
+ * @param {Connection} connection
  */
-async function* open(path, signal, { accept = "*/*", onOpen }, onConnected) {
+async function* open(path, { accept = "*/*", onOpen, mayBeQuiet }, { signal, onConnected }) {
   signal.throwIfAborted();
   const url = typeof path === "string" ? path : path();
-  const response = await send(signal, (key) =>
+  /** @type {Parameters<typeof send>[1]} */
+  const start = (key, deadline) =>
     usesSockets
-      ? socketFetch(url, { key, accept, signal })
-      : fetch(url, { headers: { accept, [KEY_NAME]: key }, signal, cache: "no-store" }),
-  );
+      ? socketFetch(url, { key, accept, signal: deadline })
+      : fetch(url, { headers: { accept, [KEY_NAME]: key }, signal: deadline, cache: "no-store" });
+  const response = await send(signal, start, { mayBeQuiet });
   onConnected();
   onOpen?.();
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   try {
     while (reader) {
-      const { done, value } = await reader.read().catch(() => noResponse(signal));
+      // A quiet watch looks like a dead one. Only a new connection tells them apart.
+      const next = await reader
+        .read()
+        .catch((error) => (isTimeout(error) ? null : noResponse(signal)));
       signal.throwIfAborted();
-      if (done) return;
-      yield value;
+      if (!next || next.done) return;
+      yield next.value;
     }
   } finally {
     // This fails only for a connection that is already broken.
@@ -165,20 +157,6 @@ function report(error, signal, onError) {
   if (signal.aborted) return;
   if (!(error instanceof ApiError)) throw error;
   onError(error);
-}
-
-/** @type {Promise<void> | null} */
-let probe = null;
-
-/** All streams wait for one probe, because a browser delays WebSockets after many have failed. */
-function serverResponds() {
-  const poll = async () => {
-    const isUp = () => fetch("/version", { cache: "no-store" }).then(Boolean, () => false);
-    for (let failures = 0; !(await isUp()); failures++) await backoff(failures);
-    probe = null;
-  };
-  probe ??= poll();
-  return probe;
 }
 
 /** @param {number} failures */

@@ -4,7 +4,7 @@ import { poll } from "../api/poll.js";
 import { get } from "../api.js";
 import { h, text, update } from "../dom.js";
 import { count, duration } from "../format.js";
-import { currentRoute, query, replaceParams } from "../router.js";
+import { followParams, query, replaceParams } from "../router.js";
 import { card, emptyState, errorState, loading, notice, select } from "../widgets.js";
 import { WINDOWS_S } from "./schedule/axis.js";
 import { scheduleChart } from "./schedule/lanes.js";
@@ -18,8 +18,7 @@ const ITEMS_MAX = 100;
  * @param {AbortSignal} signal
  */
 export function schedulePage({ namespace }, signal) {
-  const { agent = "", window = "", resource = "cpus", opened = "" } = currentRoute().params;
-  const chosen = { agent, window, resource, opened };
+  const chosen = { agent: "", window: "", resource: "", opened: "" };
   /** @type {import("../types/queue.js").Queue | undefined} */
   let queue;
   const problem = h("div", { class: "stack notices" });
@@ -72,7 +71,6 @@ export function schedulePage({ namespace }, signal) {
 
   const search = h("input", {
     type: "search",
-    value: agent,
     placeholder: "Agent name",
     "aria-label": "Agent name",
     oninput: () => {
@@ -80,6 +78,12 @@ export function schedulePage({ namespace }, signal) {
       replaceParams({ agent: chosen.agent });
       refresh();
     },
+  });
+  followParams(signal, ({ agent = "", window = "", resource = "cpus", opened = "" }) => {
+    Object.assign(chosen, { agent, window, resource, opened });
+    search.value = agent;
+    render();
+    refresh();
   });
   return h(
     "div",

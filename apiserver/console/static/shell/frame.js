@@ -1,13 +1,14 @@
 // What surrounds every page: the sidebar, the top bar and the connection banner.
 
-import { onConnection, selfNamespaces, signOut } from "../api.js";
+import { selfNamespaces, signOut } from "../api.js";
 import { onRulesChange } from "../cluster/access.js";
 import { h, text, update } from "../dom.js";
 import { dateTime } from "../format.js";
 import { icon } from "../icons.js";
 import { currentRoute, link, linkWith } from "../router.js";
-import { button, errorState, notice, select } from "../widgets.js";
+import { button, errorState, select } from "../widgets.js";
 import { navigation } from "./navigation.js";
+import { outageBanner } from "./outage_banner.js";
 import { mayOpen } from "./page_access.js";
 import { searchBox } from "./search.js";
 import { themePicker } from "./theme.js";
@@ -83,7 +84,7 @@ export function frame({ user, access }, signal) {
     searchBox(access, signal),
     apply,
     userMenu(user),
-    connectionBanner(signal),
+    outageBanner(signal),
   );
   return {
     elements: [header, nav, main],
@@ -130,18 +131,4 @@ function userMenu({ user, impersonatedBy, expirationTimestamp }) {
   );
   const props = { class: "user", popovertarget: panel.id, "aria-label": `Account: ${user}` };
   return [h("button", props, icon("user"), h("span", null, text(user))), panel];
-}
-
-/** @param {AbortSignal} signal */
-function connectionBanner(signal) {
-  const banner = h("div", { class: "connection", "aria-live": "assertive" });
-  onConnection(({ connected, reason }) => {
-    const message = [
-      h("strong", null, "Connection lost. "),
-      text(reason),
-      ". Reconnecting; this page may be out of date.",
-    ];
-    update(banner, !connected && notice("warn", message));
-  }, signal);
-  return banner;
 }
