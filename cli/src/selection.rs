@@ -282,12 +282,16 @@ impl Selected<TargetObject> {
 
 /// Returns the order of a write to an object.
 pub(crate) fn write_order(target: &TargetObject) -> WriteOrder<'_> {
+    WriteOrder::of(&target.kind, written_object(target))
+}
+
+/// Returns what two writes have in common if they must not overlap.
+fn written_object(target: &TargetObject) -> String {
     // A Pod's Task has its name, and takes its labels from it.
-    let object = match target.kind.id() {
+    match target.kind.id() {
         ("", "pods") | (GROUP, "tasks") => format!("{}/{}", target.namespace, target.name),
         _ => target.path(),
-    };
-    WriteOrder::of(&target.kind, object)
+    }
 }
 
 /// Returns the order of a write of this manifest.
@@ -301,7 +305,7 @@ pub(crate) fn manifest_order<'a>(
     };
     // Without a name of its own, it is no other manifest's object.
     let target = TargetObject::from_manifest(cluster, kinds, given);
-    let object = target.map_or_else(|_| given.location.clone(), |target| target.path());
+    let object = target.map_or_else(|_| given.location.clone(), |it| written_object(&it));
     WriteOrder::of(kind, object)
 }
 
