@@ -271,8 +271,8 @@ impl Driver {
                 },
                 () = sleep_until(timer.due()) => {
                     let started = Instant::now();
-                    let took = self.run_round(&mut session, scheduler).await;
-                    timer.on_round(started, took, Instant::now());
+                    self.run_round(&mut session, scheduler).await;
+                    timer.on_round(started, session.round_time, Instant::now());
                     continue;
                 }
             };
@@ -291,14 +291,12 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns the time that it took to decide.
     async fn run_round(
         &self,
         session: &mut DriverSession,
         scheduler: &mut (dyn FrameworkScheduler + Send),
-    ) -> Duration {
+    ) {
         let now = Timestamp::now();
-        let started = Instant::now();
         let scores = if session.wants_scores(now) {
             self.read_scores().await.unwrap_or_default()
         } else {
@@ -307,7 +305,6 @@ impl Driver {
         let scored = Instant::now();
         let mut requests = session.step(scheduler, scores, now);
         session.round_time = scored.elapsed();
-        let elapsed = started.elapsed();
         if session.round_time >= BLOCKING_MAX {
             scheduler.on_warning(&format!(
                 "a round took {} s; after {} s it may outlast its Lease and its offers, and launch nothing",
@@ -318,7 +315,6 @@ impl Driver {
         while !requests.is_empty() {
             requests = self.send(requests, session, scheduler).await;
         }
-        elapsed
     }
 
     /// Without scores, as during an election, the accept still checks the rules.

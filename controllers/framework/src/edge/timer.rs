@@ -44,7 +44,7 @@ impl RoundTimer {
         self.last_task_end = Some(now);
     }
 
-    /// `took` is the time that the round needed to decide.
+    /// `took` is the time that the round needed to decide, without its requests.
     pub(super) fn on_round(&mut self, started: Instant, took: Duration, now: Instant) {
         self.due = now + ROUND_INTERVAL;
         self.not_before = now + took.min(ROUND_INTERVAL);
