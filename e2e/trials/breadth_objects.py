@@ -123,6 +123,7 @@ def read_through_stoa(run: Run, app: str) -> None:
         "why deployment/APP",
     ):
         run.command(f"stoa {line}", APP=app)
+    run.administer("stoa why -A")
 
     pods = f"/api/v1/namespaces/{run.namespace}/pods"
     run.request("API: list Pods", run.connect(), pods)
