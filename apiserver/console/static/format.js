@@ -18,6 +18,8 @@ const SUFFIXES = {
   Pi: 2 ** 50,
   Ei: 2 ** 60,
 };
+/** @type {Record<string, number>} */
+const UNIT_MS = { w: 604_800_000, d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 const WHOLE = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const ROUNDED = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
@@ -105,6 +107,16 @@ export function duration(seconds) {
   if (hours < 2) return `${minutes}m`;
   if (hours < 8 && minutes % 60 > 0) return `${hours}h${minutes % 60}m`;
   return hours < 48 ? `${hours}h` : `${Math.floor(hours / 24)}d`;
+}
+
+/**
+ * The milliseconds of a duration as the server writes it, such as `1h30m`; NaN if it is none.
+ * @param {string} span
+ */
+export function parseSpan(span) {
+  const parts = [...span.matchAll(/([\d.]+)(ms|[wdhms])/g)];
+  if (parts.length === 0) return NaN;
+  return parts.reduce((sum, [, amount, unit]) => sum + Number(amount) * UNIT_MS[unit], 0);
 }
 
 /**

@@ -165,6 +165,19 @@ export function button(label, onclick, props) {
 }
 
 /**
+ * The button that confirms a write. It ignores the second half of a double click: by then it may
+ * confirm something else, which the user has not read.
+ * @param {string} label
+ * @param {(() => unknown) | null} onConfirm null to submit its form
+ * @param {string} classes
+ */
+export function confirmButton(label, onConfirm, classes) {
+  const onclick = (/** @type {MouseEvent} */ event) =>
+    event.detail > 1 ? event.preventDefault() : onConfirm?.();
+  return h("button", { type: onConfirm ? "button" : "submit", class: classes, onclick }, label);
+}
+
+/**
  * A labelled drop-down list.
  * @param {string} label
  * @param {string[][]} options the value of each, and its text if that differs

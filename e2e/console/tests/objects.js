@@ -184,7 +184,7 @@ adminTest(
 
     await open(page, "#/agents/a1", "Conditions");
     await button(page, "Drain").click();
-    await shows(page.getByRole("dialog"), "replace these Pods: default/blocked, default/sound");
+    await shows(page.getByRole("dialog"), "replaces themPods: default/blocked, default/sound");
   },
 );
 

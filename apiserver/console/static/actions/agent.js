@@ -1,20 +1,35 @@
 // Actions on agents, with the requests of `stoa cordon`, `stoa uncordon` and `stoa drain`.
 
-import { get } from "../api.js";
-import { fieldEquals } from "../cluster/watch.js";
-import { h, text } from "../dom.js";
-import { query } from "../router.js";
-import { notice } from "../widgets.js";
+import { request } from "../api.js";
+import { MERGE_PATCH } from "../cluster/merge.js";
+import { h, text, update } from "../dom.js";
+import { dateTime, parseSpan } from "../format.js";
+import { FOREVER, throttled } from "../lifetime.js";
+import { affectedNames, dependentsView } from "./dependents.js";
 import { field, patching } from "./dialog.js";
+import { drainedWork } from "./drained_work.js";
 
 /** @typedef {import("./dialog.js").Action} Action */
 
 const FIELD_MANAGER = "stoa";
 
+const TYPING_INTERVAL_MS = 250;
+const CLOCK_INTERVAL_MS = 1000;
+
+/**
+ * The controllers set a drain's `since` just after it is requested, so that is no change.
+ * @type {import("../cluster/guard.js").Dependencies}
+ */
+function cordonAndDrain({ spec: { unschedulable = false, drain, maintenance = [] } = {} }) {
+  const { since: _since, ...terms } = drain ?? {};
+  return { spec: { unschedulable, maintenance, ...(drain && { drain: terms }) } };
+}
+
 /** @type {Action} */
 export const cordon = {
   label: "Cordon",
   permission: { verb: "patch" },
+  dependsOn: cordonAndDrain,
   prepare: ({ path }) => ({
     effect: "No new task is placed on it. Its tasks keep running.",
     run: patching(path, FIELD_MANAGER, () => ({ spec: { unschedulable: true } })),
@@ -25,16 +40,25 @@ export const cordon = {
 export const uncordon = {
   label: "Uncordon",
   permission: { verb: "patch" },
-  prepare: (live) => ({
-    effect: "It receives tasks again. This also cancels a drain, and maintenance that has started.",
-    run: patching(live.path, FIELD_MANAGER, () => {
-      /** @type {{from: string}[]} */
-      const windows = live.object.spec.maintenance ?? [];
-      const later = windows.filter(({ from }) => Date.parse(from) > Date.now());
-      const maintenance = later.length < windows.length ? later : undefined;
-      return { spec: { unschedulable: false, drain: null, maintenance } };
-    }),
-  }),
+  dependsOn: cordonAndDrain,
+  prepare({ path, object: { spec } }) {
+    /** @type {{from?: string, until?: string}[]} */
+    const windows = spec.maintenance ?? [];
+    const later = windows.filter(({ from }) => Date.parse(from ?? "") > Date.now());
+    const started = windows.filter((window) => !later.includes(window));
+    const cancelled = started.map(({ until }) =>
+      until ? `the maintenance until ${dateTime(until)}` : "the maintenance without an end",
+    );
+    if (spec.drain) cancelled.unshift(`the drain (${spec.drain.reason ?? "no reason given"})`);
+    const maintenance = started.length > 0 ? later : undefined;
+    return {
+      effect: "It receives tasks again.",
+      details: h("p", null, cancelled.length > 0 && text(`This cancels ${cancelled.join(", ")}.`)),
+      run: patching(path, FIELD_MANAGER, () => ({
+        spec: { unschedulable: false, drain: null, maintenance },
+      })),
+    };
+  },
 };
 
 /** @type {Action} */
@@ -42,11 +66,15 @@ export const drain = {
   label: "Drain",
   isDestructive: true,
   permission: { verb: "patch" },
-  async prepare({ path, object }) {
-    const lost = await podsWithoutController(object.metadata.name);
-    const warning = ["No controller will replace these Pods: ", text(lost.join(", "))];
-    const deadline = h("input", { placeholder: "never; or e.g. 10m" });
-    const reason = h("input", { placeholder: "shown to the owners of the evicted tasks" });
+  dependsOn: cordonAndDrain,
+  async prepare({ path, object: { metadata, spec } }) {
+    const work = await drainedWork(metadata.name);
+    const earlier = spec?.unschedulable ? spec.drain : undefined;
+    const deadline = h("input", { placeholder: "never; or e.g. 10m", value: earlier?.deadline });
+    const reason = h("input", {
+      placeholder: "shown to the owners of the evicted tasks",
+      value: earlier?.reason,
+    });
     // The nulls clear an earlier drain, so that this one starts fresh.
     const terms = () => ({
       since: null,
@@ -54,31 +82,55 @@ export const drain = {
       deadline: deadline.value.trim() || null,
       reason: reason.value || null,
     });
+    const details = h("div");
+    const when = followDeadline(path, deadline, () =>
+      update(details, dependentsView(work(when()))),
+    );
+    update(details, dependentsView(work(when())));
+    const replaces = earlier ? " This replaces its drain, and the deadline counts from now." : "";
     return {
-      effect:
-        "It is cordoned, and its tasks are stopped as their disruption budgets allow; after the deadline, regardless of them. A task starts again elsewhere if its restart policy says so. A Pod is deleted, and only its controller can replace it. The data of emptyDir volumes is deleted.",
-      fields: [
-        ...(lost.length > 0 ? [notice("warn", warning)] : []),
-        field("Deadline", deadline),
-        field("Reason", reason),
-      ],
+      effect: `It is cordoned, and its tasks are stopped as their disruption budgets allow; after the deadline, regardless of them.${replaces}`,
+      fields: [field("Deadline", deadline), field("Reason", reason)],
+      details,
+      affected: () => affectedNames(work(when())),
       run: patching(path, FIELD_MANAGER, () => ({ spec: { unschedulable: true, drain: terms() } })),
     };
   },
 };
 
 /**
- * The names of an agent's Pods that have no controller; none if the user may not list them.
- * @param {string} agent
+ * Returns a function that says when the deadline in `input` would end; null if there is none.
+ * @param {string} path of the agent
+ * @param {HTMLInputElement} input
+ * @param {() => void} onChange called when that may have changed
  */
-async function podsWithoutController(agent) {
-  const fieldSelector = `${fieldEquals("spec.nodeName", agent)},status.phase!=Succeeded,status.phase!=Failed`;
-  /** @type {import("../types/views.js").ViewPage | null} */
-  const page = await get(`/api/v1/pods${query({ view: "true", fieldSelector, limit: 500 })}`).catch(
-    () => null,
+function followDeadline(path, input, onChange) {
+  let known = { typed: "", ms: NaN };
+  // Only the server knows all spellings of a duration. It returns the usual one.
+  const resolve = throttled(TYPING_INTERVAL_MS, FOREVER, async () => {
+    const typed = input.value.trim();
+    if (!typed) return;
+    const options = { body: { spec: { drain: { deadline: typed } } }, contentType: MERGE_PATCH };
+    const agent = await request("PATCH", `${path}?dryRun=All`, options).catch(() => null);
+    if (typed !== input.value.trim()) return;
+    known = { typed, ms: parseSpan(agent?.spec.drain.deadline ?? "") };
+    onChange();
+  });
+  input.addEventListener("input", () => {
+    onChange();
+    resolve();
+  });
+  resolve();
+  const clock = setInterval(
+    () => (input.isConnected ? onChange() : clearInterval(clock)),
+    CLOCK_INTERVAL_MS,
   );
-  return (page?.rows ?? [])
-    .map(({ object }) => object.metadata)
-    .filter(({ ownerReferences }) => !ownerReferences?.some(({ controller }) => controller))
-    .map(({ namespace, name }) => `${namespace}/${name}`);
+
+  return () => {
+    const typed = input.value.trim();
+    if (!typed) return null;
+    const end = new Date(Date.now() + known.ms);
+    const isKnown = typed === known.typed && !Number.isNaN(end.getTime());
+    return isKnown ? dateTime(end.getTime()) : "the deadline";
+  };
 }

@@ -1,53 +1,38 @@
-// Actions on the selected rows of a list. Each object gets its own request and its own result.
+// An action on the selected rows of a list. Each object gets its own review, request and result.
 
-import { get } from "../api.js";
 import { isPermitted } from "../cluster/access.js";
+import { readIfExists } from "../cluster/guard.js";
 import { objectPath } from "../cluster/paths.js";
 import { ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { h, text, update } from "../dom.js";
 import { count, number } from "../format.js";
 import { pluralTitle } from "../shell/navigation.js";
 import { badge, button, table } from "../widgets.js";
-import { deleteForm } from "./delete.js";
-import { field, openDialog } from "./dialog.js";
-import { replicasInput, restarting, scaling } from "./workload.js";
+import { remove } from "./delete.js";
+import { nameOf } from "./dependents.js";
+import { allowConfirming, openDialog } from "./dialog.js";
+import { ActionReview, copyValues, inputsOf } from "./review.js";
+import { restart, scale } from "./workload.js";
 
-/** @typedef {import("../cluster/discovery.js").ResourceType} ResourceType */
+/** @typedef {import("./dialog.js").Action} Action */
 /** @typedef {import("../types/views.js").ViewMetadata} ViewMetadata */
 
 /**
- * @typedef {object} BulkForm
- * @property {string} effect
- * @property {HTMLElement[]} [fields]
- * @property {(target: {path: string, uid: string}, onWarning: (warning: string) => void) => Promise<unknown>} run
+ * @typedef {object} BulkSelection
+ * @property {import("../cluster/discovery.js").ResourceType} type
+ * @property {ViewMetadata[]} objects
+ * @property {(object: ViewMetadata) => void} deselect
  */
 
 /**
- * @typedef {object} BulkSelection
- * @property {ResourceType} type
- * @property {ViewMetadata[]} objects
- * @property {(uid: string) => void} deselect
+ * @typedef {object} BulkRow
+ * @property {ViewMetadata} metadata
+ * @property {HTMLElement} cell shows what the action will do, and then its result
+ * @property {ActionReview} [review] absent if the action is impossible
  */
 
 /** Over HTTP/1.1, a browser has six connections. */
 const CONCURRENCY = 4;
-
-/** @type {Record<string, (type: ResourceType) => BulkForm>} */
-const FORMS = {
-  Scale() {
-    const input = replicasInput(null);
-    return {
-      effect: "Each gets this number of replicas.",
-      fields: [field("Replicas", input)],
-      run: ({ path }, onWarning) => scaling(path, input)(onWarning),
-    };
-  },
-  Restart: () => ({
-    effect: "The Pods of each are replaced, by its update strategy.",
-    run: async ({ path }, onWarning) => restarting(path, await get(path))(onWarning),
-  }),
-  Delete: deleteForm,
-};
 
 /**
  * @param {BulkSelection} selection
@@ -55,66 +40,152 @@ const FORMS = {
  */
 export function bulkButtons(selection, signal) {
   const { type, objects } = selection;
-  const mayAll = (/** @type {import("../cluster/access.js").Permission} */ permission) =>
+  const isPermittedOnAll = (/** @type {Action} */ { permission }) =>
     objects.every((metadata) => isPermitted({ type, object: { metadata } }, permission));
-  const labels = [
-    type.subresources.includes("scale") && mayAll({ verb: "patch", subresource: "scale" })
-      ? "Scale"
-      : [],
-    ROLLOUT_TYPES.includes(type.id) && mayAll({ verb: "patch" }) ? "Restart" : [],
-    type.verbs.includes("delete") && mayAll({ verb: "delete" }) ? "Delete" : [],
+  const actions = [
+    type.subresources.includes("scale") ? scale : [],
+    ROLLOUT_TYPES.includes(type.id) ? restart : [],
+    type.verbs.includes("delete") ? remove : [],
   ].flat();
-  return labels.map((label) =>
-    button(label, () => open(label, selection, signal), { class: label === "Delete" && "danger" }),
+  return actions.filter(isPermittedOnAll).map((action) =>
+    button(action.label, () => open(action, selection, signal), {
+      class: action.isDestructive && "danger",
+    }),
   );
 }
 
 /**
- * @param {string} label
+ * @param {Action} action
  * @param {BulkSelection} selection
  * @param {AbortSignal} signal
  */
-function open(label, { type, objects, deselect }, signal) {
-  const form = FORMS[label](type);
-  const [list, summary] = [h("div", { class: "bulk-list" }), h("p", { role: "status" })];
-  /** @type {Map<string, {isAccepted: boolean, message: string}>} */
-  const results = new Map();
-  const row = (/** @type {ViewMetadata} */ { namespace, name, uid }) => {
-    const { isAccepted, message } = results.get(uid) ?? {};
-    const outcome = isAccepted ? badge("Accepted", "ok") : badge("Failed", "bad");
-    const result = results.has(uid) ? [outcome, h("div", null, text(message))] : "–";
-    return [text(namespace ? `${namespace}/${name}` : name), result];
-  };
-  const render = () => update(list, table("Objects", ["Name", "Result"], objects.map(row)));
-  const runOne = async (/** @type {ViewMetadata} */ { namespace, name, uid }) => {
-    /** @type {string[]} */
-    const warnings = [];
-    try {
-      const path = objectPath(type, namespace, name);
-      await form.run({ path, uid }, (one) => warnings.push(one));
-      results.set(uid, { isAccepted: true, message: warnings.join("\n") });
-      deselect(uid);
-    } catch (error) {
-      results.set(uid, { isAccepted: false, message: /** @type {Error} */ (error).message });
-    }
-    render();
-  };
+async function open(action, selection, signal) {
+  const { label, isDestructive } = action;
+  const { type, objects, deselect } = selection;
+  /** @type {BulkRow[]} */
+  const rows = objects.map((metadata) => ({ metadata, cell: h("div", { class: "stack" }, "…") }));
+  const shared = h("div", { class: "stack notices" });
+  const summary = h("p", { role: "status" });
   const run = async (/** @type {HTMLDialogElement} */ dialog) => {
-    const queue = objects.values();
-    const work = async () => {
-      // Closing the dialog cancels the requests that have not been sent.
-      for (const one of queue) if (dialog.open) await runOne(one);
-    };
-    await Promise.all(Array.from({ length: CONCURRENCY }, work));
-    const accepted = [...results.values()].filter(({ isAccepted }) => isAccepted).length;
-    update(summary, `${number(accepted)} accepted, ${number(results.size - accepted)} failed.`);
+    shared.remove();
+    let accepted = 0;
+    await forEachRow(rows, dialog, async (row) => {
+      if (!(await confirmRow(row))) return;
+      accepted++;
+      deselect(row.metadata);
+    });
+    update(summary, `${number(accepted)} accepted, ${number(rows.length - accepted)} failed.`);
     const close = button("Close", () => dialog.close(), { class: "primary" });
     dialog.querySelector(".buttons")?.replaceChildren(close);
-    for (const one of form.fields ?? []) one.remove();
     close.focus();
   };
-  render();
+  const cells = rows.map(({ metadata, cell }) => [text(nameOf({ metadata })), cell]);
+  const list = h("div", { class: "bulk-list" }, table("Objects", ["Name", "Outcome"], cells));
   const title = `${label} ${count(objects.length, type.kind, pluralTitle(type))}`;
-  const content = [h("p", null, form.effect), form.fields, list, summary];
-  openDialog({ title, label, isDestructive: label === "Delete", content, run }, signal);
+  const content = [shared, list, summary];
+  const dialog = openDialog({ title, label, isDestructive, content, run }, signal);
+  if (!dialog) return;
+
+  allowConfirming(dialog, false);
+  await forEachRow(rows, dialog, (row) => prepareRow(row, action, selection));
+  showForms(rows, shared);
+  allowConfirming(
+    dialog,
+    rows.some(({ review }) => review),
+  );
+}
+
+/**
+ * @param {BulkRow[]} rows
+ * @param {HTMLDialogElement} dialog closing it cancels the requests that have not been sent
+ * @param {(row: BulkRow) => Promise<void>} work
+ */
+async function forEachRow(rows, dialog, work) {
+  const queue = rows.values();
+  const worker = async () => {
+    for (const row of queue) if (dialog.open) await work(row);
+  };
+  await Promise.all(Array.from({ length: CONCURRENCY }, worker));
+}
+
+/**
+ * @param {BulkRow} row
+ * @param {Action} action
+ * @param {BulkSelection} selection
+ */
+async function prepareRow(row, action, { type, deselect }) {
+  const { namespace, name, uid } = row.metadata;
+  try {
+    const path = objectPath(type, namespace, name);
+    const object = await readIfExists(path);
+    if (!object || object.metadata.uid !== uid) {
+      deselect(row.metadata);
+      throw new Error(object ? "It was deleted and created again." : "It no longer exists.");
+    }
+    /** @type {import("../types/objects.js").LiveObject["follow"]} */
+    const follow = (_signal, listener) => listener(object);
+    const review = new ActionReview(action, { type, path, object, isDeleted: false, follow });
+    await review.prepare();
+    row.review = review;
+  } catch (error) {
+    showResult(row, badge("Failed", "bad"), text(/** @type {Error} */ (error).message));
+  }
+}
+
+/**
+ * Shows what all forms have in common in `shared`, and the rest in their rows.
+ * @param {BulkRow[]} rows
+ * @param {HTMLElement} shared
+ */
+function showForms(rows, shared) {
+  const forms = rows.flatMap(({ review }) => review?.form ?? []);
+  if (forms.length === 0) return;
+  const isSameEffect = forms.every(({ effect }) => effect === forms[0].effect);
+  for (const { review, cell } of rows) {
+    if (!review?.form) continue;
+    const { effect, details } = review.form;
+    cell.replaceChildren(...(isSameEffect ? [] : [h("p", null, effect)]), details ?? "");
+  }
+
+  const copy = (/** @type {HTMLElement} */ field) =>
+    /** @type {HTMLElement} */ (field.cloneNode(true));
+  const fields = (forms[0].fields ?? []).map(copy);
+  for (const [label, input] of inputsOf(fields)) {
+    const differs = forms.some(
+      (form) => inputsOf(form.fields ?? []).get(label)?.value !== input.value,
+    );
+    if (differs) input.value = "";
+  }
+  shared.addEventListener("input", () => {
+    for (const form of forms) copyValues(fields, form.fields ?? []);
+  });
+  shared.append(...(isSameEffect ? [h("p", null, forms[0].effect)] : []), ...fields);
+}
+
+/**
+ * Returns true if the server has accepted the row's request.
+ * @param {BulkRow} row
+ */
+async function confirmRow(row) {
+  if (!row.review) return false;
+  /** @type {string[]} */
+  const warnings = [];
+  try {
+    const change = await row.review.confirm((warning) => warnings.push(warning));
+    if (change) showResult(row, badge("Changed", "warn"), change);
+    else showResult(row, badge("Accepted", "ok"), text(warnings.join("\n")));
+    return !change;
+  } catch (error) {
+    showResult(row, badge("Failed", "bad"), text(/** @type {Error} */ (error).message));
+    return false;
+  }
+}
+
+/**
+ * @param {BulkRow} row
+ * @param {HTMLElement} outcome
+ * @param {HTMLElement} detail
+ */
+function showResult({ cell }, outcome, detail) {
+  cell.replaceChildren(h("div", null, outcome, h("div", null, detail)));
 }

@@ -15,6 +15,7 @@ const NAME_CHARS_MAX = 50;
 export const runNow = {
   label: "Run now",
   permission: { verb: "create", resource: "jobs" },
+  dependsOn: ({ spec: { jobTemplate } }) => ({ spec: { jobTemplate } }),
   prepare: (live) => ({
     effect: "A Job is created from its template, whatever its schedule and concurrency policy say.",
     run(onWarning) {
@@ -38,6 +39,7 @@ export const runNow = {
 export const suspend = {
   label: "Suspend",
   permission: { verb: "patch" },
+  dependsOn: ({ spec: { suspend = false } }) => ({ spec: { suspend } }),
   prepare: ({ path }) => ({
     effect: "Its schedule starts no further Job. Those that have started keep running.",
     run: patching(path, FIELD_MANAGER, () => ({ spec: { suspend: true } })),
@@ -48,6 +50,7 @@ export const suspend = {
 export const resumeSchedule = {
   label: "Resume",
   permission: { verb: "patch" },
+  dependsOn: ({ spec }) => ({ spec }),
   prepare: ({ path }) => ({
     effect: "Its schedule starts Jobs again. The latest missed run may start at once.",
     run: patching(path, FIELD_MANAGER, () => ({ spec: { suspend: false } })),

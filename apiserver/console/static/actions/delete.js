@@ -1,7 +1,10 @@
 // Deletes objects, with the request of `stoa delete`.
 
 import { request } from "../api.js";
-import { h } from "../dom.js";
+import { desiredState } from "../cluster/guard.js";
+import { h, update } from "../dom.js";
+import { deletionEffects } from "./deletion_effects.js";
+import { affectedNames, dependentsView } from "./dependents.js";
 import { field } from "./dialog.js";
 
 /** The values of `propagationPolicy`, with `stoa delete`'s default first. */
@@ -11,36 +14,47 @@ const CASCADES = [
   ["Orphan", "Keep them"],
 ];
 
+/** What is lost with the object itself. @type {Record<string, string>} */
+const LOSSES = {
+  namespaces: "Every object in it is deleted too, and its work is stopped.",
+  pods: "Its containers are stopped.",
+  "tasks.stoa.dev": "It is stopped if it runs.",
+  persistentvolumeclaims:
+    "Once no Pod uses it, its data is deleted, unless its PersistentVolume has the policy Retain.",
+  "volumes.stoa.dev": "Once no task uses it, its data is deleted.",
+};
+
 /** @type {import("./dialog.js").Action} */
 export const remove = {
   label: "Delete",
   isDestructive: true,
   permission: { verb: "delete" },
-  prepare({ type, path, object }) {
-    const form = deleteForm(type);
-    return { ...form, run: (onWarning) => form.run({ path, uid: object.metadata.uid }, onWarning) };
+  dependsOn(object) {
+    // Programs rewrite these every few seconds, as they do a status.
+    if (object.kind === "Lease") return { spec: { holderIdentity: object.spec?.holderIdentity } };
+    if (object.kind === "Event") return {};
+    if (object.kind !== "Framework") return desiredState(object);
+    return desiredState({ ...object, spec: { ...object.spec, demand: null } });
+  },
+  async prepare({ type, path, object }) {
+    const effects = await deletionEffects(type, object);
+    const options = CASCADES.map(([value, name]) => h("option", { value }, name));
+    const cascade = h("select", null, options);
+    const dependents = () => effects(cascade.value === "Orphan");
+    const details = h("div");
+    const render = () => update(details, dependentsView(dependents()));
+    cascade.addEventListener("input", render);
+    render();
+    return {
+      effect: [LOSSES[type.id], "This cannot be undone."].filter(Boolean).join(" "),
+      fields: [field("Owned objects", cascade)],
+      details,
+      affected: () => affectedNames(dependents()),
+      run(onWarning, { preconditions }) {
+        const terms = { propagationPolicy: cascade.value, preconditions };
+        const body = { apiVersion: "v1", kind: "DeleteOptions", ...terms };
+        return request("DELETE", path, { body, onWarning });
+      },
+    };
   },
 };
-
-/**
- * @param {import("../cluster/discovery.js").ResourceType} type
- * @returns {import("./bulk.js").BulkForm}
- */
-export function deleteForm(type) {
-  const cascade = h(
-    "select",
-    null,
-    CASCADES.map(([value, name]) => h("option", { value }, name)),
-  );
-  const contents = type.id === "namespaces" ? "Every object in a namespace is deleted too. " : "";
-  return {
-    effect: `${contents}This cannot be undone.`,
-    fields: [field("Owned objects", cascade)],
-    run({ path, uid }, onWarning) {
-      // The uid keeps this from deleting a later object of the same name.
-      const options = { propagationPolicy: cascade.value, preconditions: { uid } };
-      const body = { apiVersion: "v1", kind: "DeleteOptions", ...options };
-      return request("DELETE", path, { body, onWarning });
-    },
-  };
-}

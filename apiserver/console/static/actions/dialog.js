@@ -5,23 +5,31 @@ import { denial } from "../cluster/access.js";
 import { MERGE_PATCH } from "../cluster/merge.js";
 import { h, text, update } from "../dom.js";
 import { query } from "../router.js";
-import { button, errorState, notice } from "../widgets.js";
+import { button, confirmButton, errorState, notice } from "../widgets.js";
+import { ActionReview } from "./review.js";
 
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
+/** @typedef {import("../cluster/guard.js").Current} Current */
 
 /**
  * @typedef {object} Action
  * @property {string} label
  * @property {boolean} [isDestructive]
  * @property {import("../cluster/access.js").Permission} permission
- * @property {(live: LiveObject) => ActionForm | Promise<ActionForm>} prepare throws why it is impossible
+ * @property {import("../cluster/guard.js").Dependencies} [dependsOn] if these fields change, the
+ *   user must confirm again. By default, all but the status
+ * @property {(live: LiveObject) => ActionForm | Promise<ActionForm>} prepare throws why it is
+ *   impossible. `live.object` stays what the user sees. It is called again after a change
  */
 
 /**
  * @typedef {object} ActionForm
  * @property {string} effect what the action will do
  * @property {HTMLElement[]} [fields]
- * @property {(onWarning: (warning: string) => void) => Promise<unknown>} run
+ * @property {HTMLElement} [details] what it will change, stop or orphan
+ * @property {() => string[]} [affected] names the other objects that it will stop or orphan
+ * @property {(onWarning: (warning: string) => void, current: Current) => Promise<any>} run is
+ *   called again after a conflict
  */
 
 const TOAST_MS = 6000;
@@ -34,24 +42,48 @@ const TOAST_MS = 6000;
 export async function openAction(action, live, signal) {
   const { label, isDestructive, permission } = action;
   const subject = `${live.type.kind} ${live.object.metadata.name}`;
-  const problem = h("div", { class: "notices" });
-  const refusal = await denial(live, permission);
-  const prepare = async () => (refusal ? Promise.reject(refusal) : action.prepare(live));
-  const form = await prepare().catch((error) => void update(problem, errorState(error)));
+  const outcome = h("div", { class: "notices", tabindex: -1 });
+  const body = h("div", { class: "stack notices" });
+  const review = new ActionReview(action, live);
+  const showForm = () => {
+    const { effect, fields = [], details = [] } = review.form ?? {};
+    body.replaceChildren(...[effect ? h("p", null, effect) : [], fields, details].flat());
+  };
   const run = async (/** @type {HTMLDialogElement} */ dialog) => {
     /** @type {string[]} */
     const warnings = [];
     try {
-      await form?.run((warning) => warnings.push(warning));
-      dialog.close();
-      toast([`${label}: accepted for ${subject}.`, ...warnings].join("\n"));
+      const change = await review.confirm((warning) => warnings.push(warning));
+      if (!change) {
+        dialog.close();
+        return toast("ok", [`${label}: accepted for ${subject}.`, ...warnings].join("\n"));
+      }
+      outcome.replaceChildren(change);
+      showForm();
+      allowConfirming(dialog, review.form !== null);
     } catch (error) {
-      update(problem, errorState(error));
+      outcome.replaceChildren(errorState(error));
     }
+    // A key that is still held down must not confirm what the user has not read.
+    outcome.focus();
   };
+
+  try {
+    const refusal = await denial(live, permission);
+    if (refusal) throw new Error(refusal);
+    await review.prepare();
+    showForm();
+  } catch (error) {
+    update(outcome, errorState(error));
+  }
   const title = [`${label}: `, text(subject)];
-  const content = [form ? h("p", null, form.effect) : null, form?.fields, problem];
-  openDialog({ title, label, isDestructive, content, run: form ? run : null }, signal);
+  const options = { title, label, isDestructive, content: [outcome, body] };
+  const dialog = openDialog({ ...options, run: review.form ? run : null }, signal);
+  dialog?.addEventListener("close", () => {
+    // The page of the new object takes the place of this one, and closes its dialog.
+    if (!signal.aborted || !live.isDeleted) return;
+    toast("warn", `${label}: ${subject} was deleted or replaced. Nothing was written.`);
+  });
 }
 
 /**
@@ -68,12 +100,9 @@ export async function openAction(action, live, signal) {
  * @param {AbortSignal} signal
  */
 export function openDialog({ title, label, isDestructive, content, run }, signal) {
-  if (signal.aborted || document.querySelector("dialog")) return;
-  const confirm = h(
-    "button",
-    { class: isDestructive ? "primary danger" : "primary", disabled: !run },
-    label,
-  );
+  if (signal.aborted || document.querySelector("dialog")) return null;
+  const confirm = confirmButton(label, null, isDestructive ? "primary danger" : "primary");
+  confirm.disabled = !run;
   const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     if (!run || confirm.ariaDisabled) return;
@@ -101,6 +130,15 @@ export function openDialog({ title, label, isDestructive, content, run }, signal
   signal.addEventListener("abort", () => dialog.close());
   document.body.append(dialog);
   dialog.showModal();
+  return dialog;
+}
+
+/**
+ * @param {HTMLDialogElement} dialog
+ * @param {boolean} isAllowed
+ */
+export function allowConfirming(dialog, isAllowed) {
+  dialog.querySelector("[type=submit]")?.toggleAttribute("disabled", !isAllowed);
 }
 
 /**
@@ -117,20 +155,32 @@ export function field(label, input) {
  * Returns the `run` of an action that sends one patch: a JSON patch if it is an array.
  * @param {string} path
  * @param {string} fieldManager
- * @param {() => object} build
+ * @param {(current: Current["object"]) => Record<string, any>} build
  * @returns {ActionForm["run"]}
  */
 export function patching(path, fieldManager, build) {
-  return (onWarning) => {
-    const body = build();
-    const contentType = Array.isArray(body) ? "application/json-patch+json" : MERGE_PATCH;
-    return request("PATCH", path + query({ fieldManager }), { body, contentType, onWarning });
+  return (onWarning, { object, preconditions }) => {
+    const patch = build(object);
+    const send = (/** @type {string} */ contentType, /** @type {object} */ body) =>
+      request("PATCH", path + query({ fieldManager }), { body, contentType, onWarning });
+    if (!Array.isArray(patch)) {
+      return send(MERGE_PATCH, { ...patch, metadata: { ...patch.metadata, ...preconditions } });
+    }
+    const required = Object.entries(preconditions).map(([name, value]) => ({
+      op: "replace",
+      path: `/metadata/${name}`,
+      value,
+    }));
+    return send("application/json-patch+json", [...patch, ...required]);
   };
 }
 
-/** @param {string} message */
-function toast(message) {
-  const element = notice("ok", text(message));
+/**
+ * @param {import("../widgets.js").Tone} tone
+ * @param {string} message
+ */
+function toast(tone, message) {
+  const element = notice(tone, text(message));
   element.classList.add("toast");
   document.querySelector(".toast")?.remove();
   document.querySelector("main")?.append(element);

@@ -1,25 +1,27 @@
 // Edits an object as YAML. Like `stoa edit`, it sends only the fields that the user changed. Unlike
 // it, a concurrent change is a conflict only if it is to one of those, since a status changes often.
 
-import { ApiError, get, request } from "../api.js";
+import { get, request } from "../api.js";
 import { query } from "../router.js";
+import { guardedWrite } from "./guard.js";
 import { decodeManifests, describeProblem, rejectRoundedIntegers } from "./manifests.js";
-import { conflicts, MERGE_PATCH, mergePatch } from "./merge.js";
+import { MERGE_PATCH, mergeEdit, mergePatch } from "./merge.js";
+import { SchemaCursor } from "./schema.js";
+
+/** @typedef {Pick<import("../types/objects.js").LiveObject, "type" | "path">} EditTarget */
 
 /**
  * @typedef {object} EditReview
- * @property {Record<string, any>} patch
- * @property {any} live the object against which the patch was tried
+ * @property {any} live the object against which the edit was tried
+ * @property {any} merged that object with the edit
  * @property {string} before its YAML
  * @property {string} after the YAML that the dry run returned
- * @property {string[]} conflicts the patched fields that somebody else has changed
+ * @property {string[]} conflicts the edited fields that somebody else has changed
+ * @property {boolean} isReplaced whether the edited object was deleted, and this is another
  * @property {string[]} warnings
  */
 
 const YAML = "application/yaml";
-
-/** Attempts of a write while other clients keep changing the object. */
-const ATTEMPTS_MAX = 5;
 
 /**
  * Returns an object's YAML, without `managedFields`.
@@ -56,12 +58,12 @@ export function replaceField(yaml, path, replacement = []) {
 
 /**
  * Tries the changes from `original` to `edited` in a dry run.
- * @param {string} path
+ * @param {EditTarget} target
  * @param {string} original
  * @param {string} edited
  * @returns {Promise<EditReview>}
  */
-export async function reviewEdit(path, original, edited) {
+export async function reviewEdit({ type, path }, original, edited) {
   const [was, is] = await Promise.all([decodeManifests(original), decodeManifests(edited)]);
   // The user is not to blame for what the stored object already has.
   const problems = is.problems.filter(
@@ -72,60 +74,80 @@ export async function reviewEdit(path, original, edited) {
   if (problems.length > 0) throw new Error(problems.map(describeProblem).join("\n"));
   const [base, wanted] = [was.documents[0]?.object, is.documents[0]?.object];
   if (!base || is.documents.length !== 1) throw new Error("The text must have exactly one object.");
-  const patch = mergePatch(base, wanted);
-  rejectRoundedIntegers(patch);
-  return untilCurrent(async () => {
-    const before = await readYaml(path);
-    const live = (await decodeManifests(before)).documents[0]?.object;
-    /** @type {string[]} */
-    const warnings = [];
-    const after = await send(path, patch, live, "All", (warning) => warnings.push(warning));
-    return { patch, live, before, after, warnings, conflicts: conflicts(patch, base, live) };
-  });
+
+  const stored = await readYaml(path);
+  const live = (await decodeManifests(stored)).documents[0]?.object;
+  const { merged, conflicts } = await merge(type, { base, mine: wanted, theirs: live });
+  /** @type {string[]} */
+  const warnings = [];
+  const patch = mergePatch(live, merged);
+  const tried = await send(path, patch, "All", (warning) => warnings.push(warning));
+  const [before, after] = [stored, tried].map((yaml) => editableYaml(type, yaml));
+  const isReplaced = live.metadata.uid !== base.metadata.uid;
+  return { live, merged, before, after, conflicts, isReplaced, warnings };
 }
 
 /**
- * Stores a reviewed edit. Returns false, and stores nothing, if the review is out of date.
- * @param {string} path
+ * Stores a reviewed edit. Throws a `ChangedError` if somebody has changed an edited field since.
+ * @param {EditTarget} target
  * @param {EditReview} review
  */
-export function saveEdit(path, { patch, live: reviewed }) {
-  return untilCurrent(async () => {
-    const live = await get(path);
-    const isSame = live.metadata.uid === reviewed.metadata.uid;
-    if (!isSame || conflicts(patch, reviewed, live).length > 0) return false;
-    await send(path, patch, live, "");
-    return true;
-  });
+export function saveEdit({ type, path }, { live, merged }) {
+  /** @type {Record<string, any>} */
+  let patch = {};
+  const mergesCleanly = async (/** @type {object} */ current) => {
+    const again = await merge(type, { base: live, mine: merged, theirs: current });
+    patch = mergePatch(current, again.merged);
+    return again.conflicts.length === 0;
+  };
+  return guardedWrite(path, live, mergesCleanly, ({ preconditions }) =>
+    send(path, { ...patch, metadata: { ...patch.metadata, ...preconditions } }, ""),
+  );
+}
+
+/**
+ * @param {EditTarget["type"]} type
+ * @param {import("./merge.js").Versions<any>} versions
+ */
+async function merge(type, { base, mine, theirs }) {
+  // An edit of what only the server writes has no effect, and would conflict with each update.
+  const { resourceVersion, generation } = base.metadata;
+  const edited = { ...mine, metadata: { ...mine.metadata, resourceVersion, generation } };
+  if (type.subresources.includes("status")) edited.status = base.status;
+
+  // A group's schemas can take megabytes, and matter only if both sides have changed a list.
+  const versions = { base, mine: edited, theirs };
+  const result = mergeEdit(versions, SchemaCursor.UNKNOWN);
+  if (result.conflicts.length === 0) return result;
+  const document = await get(`/openapi/v3/${type.group ? "apis" : "api"}/${type.apiVersion}`);
+  return mergeEdit(versions, SchemaCursor.of(type, document));
 }
 
 /**
  * @param {string} path
- * @param {Record<string, any>} patch
- * @param {import("../types/objects.js").ApiObject} live the patch fails if this is out of date
+ * @param {Record<string, any>} body
  * @param {"All" | ""} dryRun
  * @param {(warning: string) => void} [onWarning]
  */
-async function send(path, patch, { metadata: { resourceVersion } }, dryRun, onWarning) {
-  const body = { ...patch, metadata: { ...patch.metadata, resourceVersion } };
+async function send(path, body, dryRun, onWarning) {
+  rejectRoundedIntegers(body);
   const params = query({ fieldManager: "stoa-edit", fieldValidation: "Strict", dryRun });
   const options = { body, contentType: MERGE_PATCH, accept: YAML, onWarning };
   return withoutManagedFields(await request("PATCH", path + params, options));
 }
 
 /**
- * @template T
- * @param {() => Promise<T>} attempt
+ * Removes what only the server writes, which would distract in a diff.
+ * @param {EditTarget["type"]} type
+ * @param {string} yaml
  */
-async function untilCurrent(attempt) {
-  for (let attempts = 1; ; attempts++) {
-    try {
-      return await attempt();
-    } catch (error) {
-      if (!(error instanceof ApiError && error.code === 409) || attempts === ATTEMPTS_MAX)
-        throw error;
-    }
-  }
+function editableYaml(type, yaml) {
+  const fields = [
+    ["metadata", "generation"],
+    ["metadata", "resourceVersion"],
+    ...(type.subresources.includes("status") ? [["status"]] : []),
+  ];
+  return fields.reduce((rest, path) => replaceField(rest, path), yaml);
 }
 
 /** @param {string} yaml */

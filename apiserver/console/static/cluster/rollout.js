@@ -1,7 +1,8 @@
 // The progress and the revisions of a workload, as `stoa rollout` computes them.
 
 import { count } from "../format.js";
-import { isEqual, LAST_APPLIED } from "./merge.js";
+import { isBookkeeping } from "./guard.js";
+import { isEqual } from "./merge.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../types/objects.js").Condition} Condition */
@@ -100,18 +101,20 @@ export function revisionsOf(workload, candidates) {
 }
 
 /**
- * The JSON patch that returns a workload to a revision.
+ * The workload after its return to a revision.
  * @param {ApiObject} workload
  * @param {Revision} revision
+ * @returns {ApiObject}
  */
-export function rollbackPatch(workload, { template, source }) {
-  const patch = [{ op: "replace", path: "/spec/template", value: template }];
-  if (workload.kind !== "Deployment") return patch;
+export function rolledBack(workload, { template, source }) {
+  const spec = { ...workload.spec, template };
+  if (workload.kind !== "Deployment") return { ...workload, spec };
   // The annotations, such as the change cause, return too, except the controller's own.
-  const stays = (/** @type {string} */ key) =>
-    key === LAST_APPLIED || key.startsWith("deployment.kubernetes.io/");
-  const own = Object.entries(workload.metadata.annotations ?? {}).filter(([key]) => stays(key));
-  const earlier = Object.entries(source.metadata.annotations ?? {}).filter(([key]) => !stays(key));
-  const value = Object.fromEntries([...own, ...earlier]);
-  return [...patch, { op: "add", path: "/metadata/annotations", value }];
+  const own = Object.entries(workload.metadata.annotations ?? {});
+  const earlier = Object.entries(source.metadata.annotations ?? {});
+  const annotations = Object.fromEntries([
+    ...own.filter(([key]) => isBookkeeping(key)),
+    ...earlier.filter(([key]) => !isBookkeeping(key)),
+  ]);
+  return { ...workload, metadata: { ...workload.metadata, annotations }, spec };
 }

@@ -76,6 +76,7 @@ export function watchObject({ type, namespace, name }, signal, onObject, onError
   const onChange = (/** @type {ApiObject[]} */ [object]) => {
     if (signal.aborted) return;
     if (object && (!live || object.metadata.uid !== live.object.metadata.uid)) {
+      if (live) live.isDeleted = true;
       const found = { type, path, object, isDeleted: false };
       live = Object.assign(found, {
         /** @type {import("../types/objects.js").LiveObject["follow"]} */

@@ -76,7 +76,10 @@ export function objectTable(options, signal) {
     };
     const show = (/** @type {ViewPage} */ page) => {
       showAgain = () => show(page);
-      selection.setRows(page.rows.map(({ object }) => object.metadata));
+      selection.setRows(
+        page.rows.map(({ object }) => object.metadata),
+        page.total,
+      );
       if (page.rows.length === 0) return update(content, noRows(options, page.total));
       const table = h("table", { "aria-label": pluralTitle(type) }, objectRows(page, rowOptions));
       update(content, h("div", { class: "table-scroll", key: "rows" }, table), pager(page));
@@ -86,7 +89,7 @@ export function objectTable(options, signal) {
     const [path, watchSignal] = [pathOf(type, namespace) + view, nextWatch()];
     const fail = (/** @type {unknown} */ error) => {
       if (watchSignal.aborted) return;
-      selection.setRows([]);
+      selection.setRows([], 0);
       update(content, errorState(error));
     };
     // A user may be allowed to list objects, but not to watch them.

@@ -1,11 +1,17 @@
 // Changes a pool's weight, after a preview of what the allocator would do with it.
 
-import { get, request } from "../api.js";
+import { patching } from "../actions/dialog.js";
+import { poll } from "../api/poll.js";
+import { get } from "../api.js";
+import { agreesWith, ChangedError, guardedWrite } from "../cluster/guard.js";
 import { h, text, update } from "../dom.js";
 import { count, number, percent } from "../format.js";
+import { restartable } from "../lifetime.js";
+import { changeNotice } from "../object/change.js";
 import { objectLink, query } from "../router.js";
-import { bar, errorState, table } from "../widgets.js";
+import { bar, confirmButton, errorState, table } from "../widgets.js";
 
+/** @typedef {import("../cluster/guard.js").Current} Current */
 /** @typedef {import("../types/why.js").WhatIf} WhatIf */
 /** @typedef {import("../types/why.js").WhatIfPool} WhatIfPool */
 /** @typedef {import("../types/why.js").WhatIfTasks} WhatIfTasks */
@@ -13,69 +19,73 @@ import { bar, errorState, table } from "../widgets.js";
 /** A preview is costly, so it waits until the user has stopped typing. */
 const TYPING_MS = 350;
 
+/** It is repeated, since tasks and other pools change what would move. */
+const PREVIEW_INTERVAL_MS = 10_000;
+
 const POOLS_SHOWN = 20;
 
 const HINT = "Enter another weight to see what would move. Nothing changes until you apply it.";
 
+/** @type {import("../cluster/guard.js").Dependencies} */
+const weightOf = ({ spec: { weight } }) => ({ spec: { weight } });
+
 /**
- * @param {{pool: string}} options the pool's name
+ * @param {import("../types/objects.js").LiveObject} live the pool
  * @param {AbortSignal} signal
  */
-export function poolWeight({ pool }, signal) {
-  const path = `/apis/stoa.dev/v1/resourcepools/${encodeURIComponent(pool)}`;
+export function poolWeight(live, signal) {
+  const { path } = live;
   const limits = { min: 0.001, max: 1e6, step: "any", required: true };
   const input = h("input", { type: "number", ...limits, oninput });
   const status = h("span", { class: "muted", role: "status" }, HINT);
-  const [failure, result] = [h("div"), h("div", { class: "stack" })];
-  let [pending, timer] = [new AbortController(), 0];
+  const failure = h("div", { tabindex: -1 });
+  const result = h("div", { class: "stack" });
+  const nextPreview = restartable(signal);
+  /** The pool as it was when the input last showed its weight. */
+  let seen = live.object;
+  let isEdited = false;
 
   /** @param {string} message */
   function reset(message) {
-    clearTimeout(timer);
-    pending.abort();
-    pending = new AbortController();
     update(failure);
     update(result);
     update(status, message);
+    return nextPreview();
   }
 
   function oninput() {
-    reset(input.validity.valid ? "Simulating…" : input.validationMessage);
-    if (input.validity.valid) timer = setTimeout(preview, TYPING_MS);
-  }
-
-  async function preview() {
-    const own = AbortSignal.any([signal, pending.signal]);
-    try {
-      /** @type {WhatIf} */
-      const effect = await get(`${path}/whatif${query({ weight: input.valueAsNumber })}`, own);
-      update(status, summary(effect));
-      update(result, details(effect, pool));
-    } catch (error) {
-      if (own.aborted) return;
-      update(status, "No preview is available.");
-      update(failure, errorState(error));
-    }
+    isEdited = true;
+    const own = reset(input.validity.valid ? "Simulating…" : input.validationMessage);
+    if (!input.validity.valid) return;
+    const start = () => followPreview(live, input.valueAsNumber, { status, result }, own);
+    setTimeout(() => own.aborted || start(), TYPING_MS);
   }
 
   /** @param {Event} event */
   async function onsubmit(event) {
     event.preventDefault();
-    const body = { spec: { weight: input.valueAsNumber } };
+    const weight = input.valueAsNumber;
+    const patch = patching(path, "stoa", () => ({ spec: { weight } }));
     try {
-      await request("PATCH", path, { body, contentType: "application/merge-patch+json", signal });
-      reset(`The weight is now ${body.spec.weight}.`);
+      const write = (/** @type {Current} */ current) => patch(() => {}, current);
+      seen = await guardedWrite(path, seen, agreesWith(seen, weightOf), write);
+      isEdited = false;
+      reset(`The weight is now ${weight}.`);
     } catch (error) {
-      update(failure, errorState(error));
+      const isChanged = error instanceof ChangedError;
+      if (isChanged) seen = error.current;
+      update(failure, isChanged ? changeNotice(error, weightOf) : errorState(error));
+      failure.focus();
     }
   }
 
-  get(path, signal).then(
-    (object) => input.setAttribute("value", object.spec.weight),
-    (error) => update(failure, errorState(error)),
-  );
-  signal.addEventListener("abort", () => clearTimeout(timer));
-  const apply = h("button", { class: "primary" }, "Apply weight");
+  live.follow(signal, (pool) => {
+    if (isEdited) return;
+    if (pool.spec.weight !== seen.spec.weight) reset(HINT);
+    seen = pool;
+    input.value = pool.spec.weight;
+  });
+  const apply = confirmButton("Apply weight", null, "primary");
   const form = h(
     "form",
     { class: "row", onsubmit },
@@ -84,6 +94,36 @@ export function poolWeight({ pool }, signal) {
     status,
   );
   return h("div", { class: "stack pool-weight" }, form, failure, result);
+}
+
+/**
+ * Shows what a weight would move, and keeps that current.
+ * @param {import("../types/objects.js").LiveObject} live
+ * @param {number} weight
+ * @param {{status: HTMLElement, result: HTMLElement}} output
+ * @param {AbortSignal} signal
+ */
+function followPreview(live, weight, { status, result }, signal) {
+  const load = async () => {
+    try {
+      /** @type {WhatIf} */
+      const effect = await get(`${live.path}/whatif${query({ weight })}`, signal);
+      update(status, summary(effect));
+      update(result, details(effect, live.object.metadata.name));
+      return true;
+    } catch (error) {
+      if (signal.aborted) return false;
+      update(status, "No preview is available.");
+      update(result, errorState(error));
+      return false;
+    }
+  };
+  const refresh = poll(signal, load, PREVIEW_INTERVAL_MS);
+  let { generation } = live.object.metadata;
+  live.follow(signal, ({ metadata }) => {
+    if (metadata.generation !== generation) refresh();
+    generation = metadata.generation;
+  });
 }
 
 /** @param {WhatIf} effect */

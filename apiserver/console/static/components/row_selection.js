@@ -3,7 +3,7 @@
 import { isPermitted } from "../cluster/access.js";
 import { h, update } from "../dom.js";
 import { number } from "../format.js";
-import { errorState } from "../widgets.js";
+import { button, errorState } from "../widgets.js";
 
 /** @typedef {import("../types/views.js").ViewMetadata} ViewMetadata */
 
@@ -16,8 +16,8 @@ export class RowSelection {
   });
   /** @type {ViewMetadata[]} */
   #shown = [];
-  /** @type {Set<string>} */
-  #uids = new Set();
+  /** By uid. @type {Map<string, ViewMetadata>} */
+  #selected = new Map();
   #type;
   #signal;
   #onChange;
@@ -33,10 +33,16 @@ export class RowSelection {
     this.#onChange = onChange;
   }
 
-  /** @param {ViewMetadata[]} shown an action never applies to a row that has left the page */
-  setRows(shown) {
+  /**
+   * A selected row that is not shown stays selected if it may be on another page.
+   * @param {ViewMetadata[]} shown
+   * @param {number} total of the rows on all pages
+   */
+  setRows(shown, total) {
     this.#shown = shown;
-    this.#uids = new Set(shown.map(({ uid }) => uid).filter((uid) => this.#uids.has(uid)));
+    const stillSelected = shown.filter(({ uid }) => this.#selected.has(uid));
+    if (total === shown.length) this.#selected.clear();
+    for (const object of stillSelected) this.#selected.set(object.uid, object);
     this.#renderBar();
   }
 
@@ -44,32 +50,42 @@ export class RowSelection {
   checkbox(object) {
     const rows = (object ? [object] : this.#shown).filter((row) => mayChange(this.#type, row));
     if (rows.length === 0) return null;
-    const uids = rows.map(({ uid }) => uid);
-    const checked = uids.every((uid) => this.#uids.has(uid));
+    const checked = rows.every(({ uid }) => this.#selected.has(uid));
     const label = object ? `Select ${object.name}` : "Select all rows";
-    const onchange = () => this.#set(uids, !checked);
+    const onchange = () => this.#set(rows, !checked);
     return h("input", { type: "checkbox", "aria-label": label, checked, onchange });
   }
 
   /**
-   * @param {string[]} uids
+   * @param {ViewMetadata[]} objects
    * @param {boolean} isSelected
    */
-  #set(uids, isSelected) {
-    for (const uid of uids) this.#uids[isSelected ? "add" : "delete"](uid);
+  #set(objects, isSelected) {
+    for (const object of objects) {
+      if (isSelected) this.#selected.set(object.uid, object);
+      else this.#selected.delete(object.uid);
+    }
     this.#onChange();
   }
 
   async #renderBar() {
-    this.element.hidden = this.#uids.size === 0;
+    this.element.hidden = this.#selected.size === 0;
     if (this.element.hidden) return;
     try {
       // Most visits of a list need none of this code.
       const { bulkButtons } = await import("../actions/bulk.js");
-      const objects = this.#shown.filter(({ uid }) => this.#uids.has(uid));
-      const deselect = (/** @type {string} */ uid) => this.#set([uid], false);
-      const buttons = bulkButtons({ type: this.#type, objects, deselect }, this.#signal);
-      update(this.element, h("strong", null, `${number(objects.length)} selected`), buttons);
+      const objects = [...this.#selected.values()];
+      const deselect = (/** @type {ViewMetadata} */ object) => this.#set([object], false);
+      const hidden = objects.filter(
+        (object) => !this.#shown.some(({ uid }) => uid === object.uid),
+      ).length;
+      update(
+        this.element,
+        h("strong", null, `${number(objects.length)} selected`),
+        hidden > 0 && h("span", { class: "muted" }, `${number(hidden)} not on this page`),
+        bulkButtons({ type: this.#type, objects, deselect }, this.#signal),
+        button("Clear selection", () => this.#set(objects, false)),
+      );
     } catch (error) {
       update(this.element, errorState(error));
     }

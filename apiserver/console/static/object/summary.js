@@ -76,9 +76,7 @@ export function summaryTab(live, signal) {
     type.id === "frameworks.stoa.dev" &&
       may("watch", "offers.stoa.dev", namespace) &&
       offerCards(live, signal),
-    isPool &&
-      isPermitted(live, { verb: "patch" }) &&
-      card("Weight", poolWeight({ pool: live.object.metadata.name }, signal)),
+    isPool && isPermitted(live, { verb: "patch" }) && card("Weight", poolWeight(live, signal)),
     type.id === "services" &&
       may("watch", "endpointslices.discovery.k8s.io", namespace) &&
       endpointsCard(live.object, signal),

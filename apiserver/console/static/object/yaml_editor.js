@@ -1,10 +1,12 @@
 // The editor of an object's YAML: edit, review the diff of a dry run, apply.
 
 import { onSessionChange } from "../api.js";
-import { replaceField, reviewEdit, saveEdit } from "../cluster/edit.js";
+import { reviewEdit, saveEdit } from "../cluster/edit.js";
+import { ChangedError } from "../cluster/guard.js";
+import { withLineNumbers } from "../components/line_numbers.js";
 import { h, text, update } from "../dom.js";
 import { FOREVER } from "../lifetime.js";
-import { button, card, errorState, notice } from "../widgets.js";
+import { button, card, confirmButton, errorState, notice } from "../widgets.js";
 import { diffView } from "./diff.js";
 
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
@@ -53,7 +55,7 @@ export function yamlEditor({ live, original, onClose }) {
   };
   const review = async () => {
     const edited = input.value;
-    const shown = await reviewEdit(path, original, edited).then(
+    const shown = await reviewEdit(live, original, edited).then(
       (one) => reviewCard(one, () => save(one)),
       errorState,
     );
@@ -61,9 +63,9 @@ export function yamlEditor({ live, original, onClose }) {
     if (input.value === edited) show(shown);
   };
   const save = (/** @type {EditReview} */ reviewed) =>
-    saveEdit(path, reviewed).then(
-      (isSaved) => (isSaved ? close(true) : review()),
-      (error) => show(errorState(error)),
+    saveEdit(live, reviewed).then(
+      () => close(true),
+      (error) => (error instanceof ChangedError ? review() : show(errorState(error))),
     );
   const toolbar = h(
     "div",
@@ -72,33 +74,33 @@ export function yamlEditor({ live, original, onClose }) {
     button("Discard", () => close(false)),
     h("span", { class: "muted" }, "Nothing changes until you have seen the diff."),
   );
-  return h("div", { class: "stack" }, h("div", { class: "card objects" }, input, toolbar), result);
+  const editor = h("div", { class: "card objects" }, withLineNumbers(input).element, toolbar);
+  return h("div", { class: "stack" }, editor, result);
 }
 
 /**
  * @param {EditReview} review
  * @param {() => void} onApply
  */
-function reviewCard({ before, after, conflicts, warnings }, onApply) {
-  // The generation changes with every edit of the spec, and would only distract.
-  const shown = (/** @type {string} */ yaml) => replaceField(yaml, ["metadata", "generation"]);
-  const diff = diffView(shown(before), shown(after));
+function reviewCard({ before, after, conflicts, isReplaced, warnings }, onApply) {
+  const diff = diffView(before, after);
   if (!diff) return notice("info", "Your edits change nothing in the stored object.");
+  const isConflict = isReplaced || conflicts.length > 0;
   const conflict = [
-    "Somebody else changed ",
-    text(conflicts.join(", ")),
+    isReplaced
+      ? ["Somebody deleted this object and created it again"]
+      : ["Somebody else changed ", text(conflicts.join(", "))],
     " while you were editing. Your edits are kept. The diff compares them with the object as it is now.",
   ];
-  const apply =
-    conflicts.length > 0
-      ? button("Overwrite their change", onApply, { class: "primary danger" })
-      : button("Apply changes", onApply, { class: "primary" });
+  const apply = isConflict
+    ? confirmButton("Overwrite their change", onApply, "primary danger")
+    : confirmButton("Apply changes", onApply, "primary");
   return card(
     "Review",
     h(
       "div",
       { class: "stack" },
-      conflicts.length > 0
+      isConflict
         ? notice("warn", conflict)
         : notice("ok", "The server accepted this in a dry run."),
       warnings.map((warning) => notice("warn", text(warning))),

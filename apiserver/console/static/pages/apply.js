@@ -1,19 +1,28 @@
 // Applies manifests that are chosen, dropped or pasted, after a dry run.
 
 import { ApiError, onSessionChange } from "../api.js";
-import { applyObject } from "../cluster/apply.js";
+import { applyObject, changesSince } from "../cluster/apply.js";
+import { fieldLine } from "../cluster/field_line.js";
+import { ChangedError, desiredState } from "../cluster/guard.js";
 import { decodeManifests, describeProblem, readManifestFile } from "../cluster/manifests.js";
+import { withLineNumbers } from "../components/line_numbers.js";
 import { h, text, update } from "../dom.js";
-import { count } from "../format.js";
 import { FOREVER, restartable, throttled } from "../lifetime.js";
-import { referenceLink } from "../router.js";
-import { badge, button, card, errorState, notice, table } from "../widgets.js";
+import { changeNotice, fieldsDiff } from "../object/change.js";
+import { button, card, errorState, notice } from "../widgets.js";
+import { resultCard } from "./apply/results.js";
 
 /** @typedef {import("../cluster/manifests.js").ManifestDocument} ManifestDocument */
-/** @typedef {ManifestDocument & {outcome: string, namespace?: string, notes: string[]}} Result */
+/** @typedef {import("./apply/results.js").Result} Result */
 
-/** @type {Record<string, import("../widgets.js").Tone>} */
-const TONES = { created: "ok", configured: "info", failed: "bad", "not checked": "warn" };
+/**
+ * A decoded file.
+ * @typedef {object} ManifestFile
+ * @property {string[]} lines
+ * @property {ManifestDocument[]} documents in the order in which to apply them
+ * @property {string[]} warnings
+ * @property {string} namespace for the objects that have none
+ */
 
 /** The text outlives the page, so that it survives a change of the namespace or a visit to a result. */
 let manifests = "";
@@ -39,8 +48,10 @@ export function applyPage(options, signal) {
     dir: "ltr",
     placeholder: "Paste YAML or JSON, or drop a file.",
   });
+  const numbered = withLineNumbers(input);
   const setText = (/** @type {string} */ value) => {
     if (input.value !== value) input.value = value;
+    numbered.refresh();
     manifests = value;
     nextRun();
     update(output);
@@ -95,7 +106,7 @@ export function applyPage(options, signal) {
     "div",
     { class: "stack" },
     h("h1", null, "Apply a file"),
-    h("div", { class: "card objects" }, input, toolbar),
+    h("div", { class: "card objects" }, numbered.element, toolbar),
     output,
   );
 }
@@ -109,66 +120,131 @@ export function applyPage(options, signal) {
  */
 async function check(yaml, namespace, output, signal) {
   try {
-    const { documents, problems, order } = await decodeManifests(yaml);
-    signal.throwIfAborted();
-    const errors = problems.filter(({ warning }) => !warning).map(describeProblem);
-    if (errors.length > 0) throw new Error([...errors, "Nothing was applied."].join("\n"));
-    if (documents.length === 0) throw new Error("The manifests contain no objects.");
-    const warnings = problems.map(describeProblem);
-    if (documents.some(({ object }) => object.metadata?.annotations?.["stoa.dev/depends-on"])) {
-      warnings.push("Only `stoa apply` waits for the workloads that stoa.dev/depends-on names.");
-    }
-    if (!order) warnings.push("The objects are applied in the order of the file.");
-    const run = async (/** @type {boolean} */ dryRun, stopsAtError = false) => {
-      /** @type {Result[]} */
-      const results = [];
-      const hasFailed = () => results.some(({ outcome }) => outcome === "failed");
-      // After a failed dry run, the button is "Apply anyway".
-      const apply = () => run(false, !hasFailed());
-      const render = () =>
-        update(
-          output,
-          dryRun && warnings.map((warning) => notice("warn", text(warning))),
-          resultCard(results, documents.length, dryRun ? apply : null),
-        );
-      const renderSoon = throttled(100, signal, render);
-      renderSoon();
-      for (const document of order?.map((index) => documents[index]) ?? documents) {
-        // Leaving the page stops a dry run, but must not leave a file half applied.
-        if (dryRun && signal.aborted) return;
-        results.push(
-          stopsAtError && hasFailed()
-            ? { ...document, outcome: "skipped", notes: [] }
-            : await applyDocument(document, results, { namespace, dryRun }),
-        );
-        renderSoon();
-      }
-    };
-    await run(true);
+    await review(await decodeFile(yaml, namespace), [], output, signal);
   } catch (error) {
     if (!signal.aborted) update(output, errorState(error));
   }
 }
 
 /**
+ * @param {string} yaml
+ * @param {string} namespace
+ * @returns {Promise<ManifestFile>}
+ */
+async function decodeFile(yaml, namespace) {
+  const { documents, problems, order } = await decodeManifests(yaml);
+  const errors = problems.filter(({ warning }) => !warning).map(describeProblem);
+  if (errors.length > 0) throw new Error([...errors, "Nothing was applied."].join("\n"));
+  if (documents.length === 0) throw new Error("The manifests contain no objects.");
+  const warnings = problems.map(describeProblem);
+  if (documents.some(({ object }) => object.metadata?.annotations?.["stoa.dev/depends-on"])) {
+    warnings.push("Only `stoa apply` waits for the workloads that stoa.dev/depends-on names.");
+  }
+  if (!order) warnings.push("The objects are applied in the order of the file.");
+  const ordered = order?.map((index) => documents[index]) ?? documents;
+  return { lines: yaml.split("\n"), documents: ordered, warnings, namespace };
+}
+
+/**
+ * Shows a dry run. Its button applies the file, or starts another dry run if an object has changed.
+ * @param {ManifestFile} file
+ * @param {Awaited<ReturnType<typeof changesSince>>} changes since the dry run before this one
+ * @param {HTMLElement} output
+ * @param {AbortSignal} signal
+ */
+async function review(file, changes, output, signal) {
+  /** @type {import("../cluster/apply.js").SeenObjects} */
+  const seen = new Map();
+  /** @type {Result[]} */
+  const results = [];
+  let isStarted = false;
+  const onApply = async () => {
+    if (isStarted) return;
+    isStarted = true;
+    try {
+      // All are checked before the first is written, so that a conflict leaves no file half applied.
+      const latest = await changesSince(seen);
+      if (latest.length > 0) await review(file, latest, output, signal);
+      else await applyFile(file, seen, !results.some(isFailed), output, signal);
+    } catch (error) {
+      if (!signal.aborted) update(output, errorState(error));
+    }
+  };
+  const renderSoon = throttled(100, signal, () =>
+    update(
+      output,
+      changes.map(changeSinceDryRun),
+      file.warnings.map((warning) => notice("warn", text(warning))),
+      resultCard(results, file.documents.length, onApply),
+    ),
+  );
+  renderSoon();
+  for (const document of file.documents) {
+    if (signal.aborted) return;
+    results.push(await applyDocument(document, file, results, { dryRun: true, seen }));
+    renderSoon();
+  }
+}
+
+/**
+ * Leaving the page does not stop this, since that would leave the file half applied.
+ * @param {ManifestFile} file
+ * @param {import("../cluster/apply.js").SeenObjects} seen
+ * @param {boolean} stopsAtError false after a failed dry run, where errors are expected
+ * @param {HTMLElement} output
+ * @param {AbortSignal} signal
+ */
+async function applyFile(file, seen, stopsAtError, output, signal) {
+  /** @type {Result[]} */
+  const results = [];
+  const render = () => update(output, resultCard(results, file.documents.length, null));
+  const renderSoon = throttled(100, signal, render);
+  renderSoon();
+  for (const document of file.documents) {
+    results.push(
+      stopsAtError && results.some(isFailed)
+        ? { ...document, outcome: "skipped", notes: [] }
+        : await applyDocument(document, file, results, { dryRun: false, seen }),
+    );
+    renderSoon();
+  }
+}
+
+/** @param {Result} result */
+function isFailed({ outcome }) {
+  return outcome === "failed";
+}
+
+/** @param {Awaited<ReturnType<typeof changesSince>>[number]} change */
+function changeSinceDryRun({ seen, current }) {
+  const { kind, metadata } = seen ?? current ?? {};
+  const what = `Somebody ${current ? "created" : "deleted"} it since the dry run. Nothing was written.`;
+  return card(
+    `${kind} ${metadata?.name}`,
+    seen && current ? changeNotice({ seen, current }, desiredState) : notice("warn", what),
+  );
+}
+
+/**
  * @param {ManifestDocument} document
+ * @param {ManifestFile} file
  * @param {Result[]} earlier
- * @param {{namespace: string, dryRun: boolean}} options
+ * @param {{dryRun: boolean, seen: import("../cluster/apply.js").SeenObjects}} options
  * @returns {Promise<Result>}
  */
-async function applyDocument(document, earlier, options) {
+async function applyDocument(document, { lines, namespace: fallback }, earlier, options) {
   /** @type {string[]} */
   const notes = [];
   const { kind, metadata } = document.object;
   try {
     const onWarning = (/** @type {string} */ warning) => notes.push(warning);
-    return {
-      ...document,
-      notes,
-      ...(await applyObject(document.object, { ...options, onWarning })),
-    };
+    const all = { ...options, namespace: fallback, onWarning };
+    const { change, ...applied } = await applyObject(document.object, all);
+    const diff =
+      change && fieldsDiff(kind, desiredState(change.before), desiredState(change.after));
+    return { ...document, ...applied, notes, diff: options.dryRun ? diff : null };
   } catch (error) {
-    const namespace = metadata?.namespace ?? options.namespace;
+    const namespace = metadata?.namespace ?? fallback;
     const needed = earlier.find(
       ({ outcome, object }) =>
         outcome === "created" &&
@@ -180,63 +256,24 @@ async function applyDocument(document, earlier, options) {
       const note = `It needs the ${needed.kind} ${needed.metadata.name}, which a dry run does not create.`;
       return { ...document, outcome: "not checked", notes: [note] };
     }
-    return {
-      ...document,
-      outcome: "failed",
-      notes: [`line ${document.line}: ${error instanceof Error ? error.message : error}`],
-    };
+    const diff = error instanceof ChangedError ? changeNotice(error, desiredState) : null;
+    return { ...document, outcome: "failed", notes: describeFailure(error, document, lines), diff };
   }
 }
 
 /**
- * @param {Result[]} results
- * @param {number} total
- * @param {(() => void) | null} onApply null for the results of the real run
+ * Returns a message for each field that the server has refused, with the field's line.
+ * @param {unknown} error
+ * @param {ManifestDocument} document
+ * @param {string[]} lines
  */
-function resultCard(results, total, onApply) {
-  const rows = results.map(
-    ({ object: { apiVersion, kind, metadata }, outcome, namespace, notes }) => {
-      const href = referenceLink({ apiVersion, kind, namespace, name: metadata?.name });
-      const name =
-        onApply || outcome === "failed" || outcome === "skipped"
-          ? text(metadata?.name)
-          : h("a", { href }, text(metadata.name));
-      return [
-        text(kind),
-        name,
-        text(namespace),
-        badge(outcome, TONES[outcome] ?? "neutral"),
-        text(notes.join("\n")),
-      ];
-    },
-  );
-  const failed = results.filter(({ outcome }) => ["failed", "skipped"].includes(outcome)).length;
-  const objects = count(total, "object");
-  let state = notice(
-    "ok",
-    onApply
-      ? `The dry run of ${objects} succeeded. Nothing has changed yet.`
-      : `Applied ${objects}.`,
-  );
-  if (failed > 0)
-    state = errorState(
-      `${failed} of ${objects} ${onApply ? "failed in the dry run" : "could not be applied"}.`,
-    );
-  if (results.length < total) state = notice("info", `${results.length} of ${objects}…`);
-  const isReady = onApply && results.length === total && failed < total;
-  const title = onApply ? "Dry run" : "Results";
-  return card(
-    title,
-    h(
-      "div",
-      { class: "stack" },
-      h(
-        "div",
-        { class: "row outcome" },
-        state,
-        isReady && button(failed > 0 ? "Apply anyway" : "Apply", onApply, { class: "primary" }),
-      ),
-      table(title, ["Kind", "Name", "Namespace", onApply ? "Would be" : "Result", "Details"], rows),
-    ),
-  );
+function describeFailure(error, { line }, lines) {
+  const causes = (error instanceof ApiError && error.status.details?.causes) || [];
+  if (causes.length === 0 || !causes.every(({ field }) => field)) {
+    return [`the object at line ${line}: ${error instanceof Error ? error.message : error}`];
+  }
+  return causes.map(({ field = "", message = "" }) => {
+    const path = field.replace(/^operations\[0\]\.(body\.)?/, "");
+    return describeProblem({ line: fieldLine(lines, line, path), path, message, warning: false });
+  });
 }
