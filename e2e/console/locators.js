@@ -1,5 +1,7 @@
 // Finds what is on a page as a user does: by role and by visible name.
 
+import { readFileSync } from "node:fs";
+
 /** @typedef {import("playwright-core").Page} Page */
 
 /**
@@ -71,6 +73,18 @@ export async function act(page, label, fields = {}) {
   for (const [name, value] of Object.entries(fields)) await dialog.getByLabel(name).fill(value);
   await button(dialog, label).click();
   await dialog.waitFor({ state: "detached" });
+}
+
+/**
+ * Presses Download, and returns the file.
+ * @param {Page} page
+ */
+export async function download(page) {
+  const [file] = await Promise.all([
+    page.waitForEvent("download"),
+    button(page, "Download").click(),
+  ]);
+  return { name: file.suggestedFilename(), content: readFileSync(await file.path(), "latin1") };
 }
 
 /**

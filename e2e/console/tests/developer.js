@@ -3,7 +3,17 @@
 
 import assert from "node:assert/strict";
 import { becomes, deployment, podSpec, startFixture } from "../fixture.js";
-import { go, heading, link, open, region, row, shows, signInWithToken } from "../locators.js";
+import {
+  download,
+  go,
+  heading,
+  link,
+  open,
+  region,
+  row,
+  shows,
+  signInWithToken,
+} from "../locators.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 /** @typedef {import("playwright-core").Locator} Locator */
@@ -171,6 +181,43 @@ tenantTest("a Deployment shows its usage, its Service and its Ingress", async (p
   await link(row(page, "public"), "http://shop.localhost/").waitFor();
   await link(page, "public").click();
   await region(page, "Rules").waitFor();
+});
+
+tenantTest("a crash stays in a Deployment's logs, and is in their download", async (page) => {
+  const script = `if [ -e crash-$NAME ]; then echo again; exec sleep 1000; fi
+    echo first $NAME; until [ -e crash-$NAME ]; do sleep 0.2; done; echo panic; exit 1`;
+  const spec = podSpec(script, ["app", "proxy"]);
+  await applyInShop(deployment("flaky", 1, spec));
+  await cluster.stoa(["rollout", "status", "deployment/flaky", "-n", "shop"]);
+  const crash = ["exec", "deployment/flaky", "-n", "shop", "-c", "app", "--", "touch", "crash-app"];
+  const withoutPod = (/** @type {string} */ line) => line.replace(/^\S+\//, "");
+
+  await open(page, "#/deployments/shop/flaky?tab=logs", "first app");
+  // The crash may end the command before it has reported its success.
+  await cluster.stoa(crash).catch(() => {});
+  const lines = () => page.getByRole("log").locator("div").allTextContents();
+  const expected = ["app again", "app first app", "app panic", "proxy first proxy"];
+  await becomes(async () => (await lines()).map(withoutPod).sort(), expected);
+  assert.deepEqual((await download(page)).content.trimEnd().split("\n").map(withoutPod), [
+    "app (previous) first app",
+    "app (previous) panic",
+    "app again",
+    "proxy first proxy",
+  ]);
+
+  // Its template has no resources. The Pods have the tenant's defaults.
+  await link(page, "Summary").click();
+  await shows(region(page, "Usage"), /Memory.*1 Pod · request [\d.]+ \wiB · limit [\d.]+ \wiB/);
+
+  await link(page.getByRole("main"), "Pods").click();
+  await link(page, /^flaky-/).click();
+  await link(page, "Logs").click();
+  await page.getByLabel("Before the last restart").check();
+  await shows(page.getByRole("log"), "panic");
+  await page.getByLabel("Container").selectOption("proxy");
+  await shows(page.getByRole("log"), "first proxy");
+  assert.equal(await page.getByLabel("Before the last restart").count(), 0);
+  await cluster.stoa(["delete", "deployment/flaky", "-n", "shop"]);
 });
 
 tenantTest("a claim shows how full it is", async (page) => {

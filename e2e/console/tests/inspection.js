@@ -4,13 +4,14 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { becomes, deployment, FRAMEWORK, podSpec, startFixture, task } from "../fixture.js";
 import {
   act,
   button,
+  download,
   go,
   heading,
   link,
@@ -26,6 +27,7 @@ const { cluster, pageTest, adminTest } = await startFixture();
 
 const FILES = String.raw`mkdir out; echo '<img src=x>' > 'out/a b&c.txt'; printf '\0\377' > out/binary
   seq 30000 > long; truncate -s 101M huge; ln -s /etc/passwd escape; ln -s out inner
+  { head -c 65534 /dev/zero | tr '\0' a; printf '\342\202\254'; head -c 65535 /dev/zero | tr '\0' b; } > euro
   seq 2500; exec sleep 3600`;
 const TALK = 'echo "start $NAME"; until [ -e go ]; do sleep 0.2; done; echo later; exec sleep 3600';
 const cronJob = {
@@ -92,15 +94,6 @@ function copyTerminal(page) {
   });
 }
 
-/** @param {Page} page */
-async function download(page) {
-  const [file] = await Promise.all([
-    page.waitForEvent("download"),
-    button(page, "Download").click(),
-  ]);
-  return { name: file.suggestedFilename(), content: readFileSync(await file.path(), "latin1") };
-}
-
 /**
  * The search finds objects of several kinds, by keyboard.
  * @param {Page} page
@@ -165,6 +158,14 @@ async function readFiles(page) {
   await open(page, "#/tasks/default/worker?tab=files&path=/long", "Bytes 1–65,536 of 168,894");
   await button(page, "End").click();
   await shows(main, "29999 30000");
+  // The three bytes of the euro sign lie across the end of the first page and the start of the last.
+  const content = page.getByRole("group", { name: "Content" });
+  await open(page, "#/tasks/default/worker?tab=files&path=/euro", "Bytes 1–65,534 of 131,072");
+  await shows(content, /^a+$/);
+  await button(page, "Next").click();
+  await shows(content, /^€b+$/);
+  await button(page, "End").click();
+  await shows(content, /^b+$/);
   await open(page, "#/tasks/default/worker?tab=files&path=/huge", "A binary file of 101 MiB");
   await button(page, "Download").click();
   await shows(page.getByRole("alert"), "the limit here is 100 MiB");

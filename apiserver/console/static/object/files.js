@@ -123,10 +123,10 @@ const sizeOf = async (url, signal) => (await get(url("read"), signal)).offset;
 async function file(url, wanted, signal) {
   const size = await sizeOf(url, signal);
   if (size === 0) return emptyState("This file is empty");
-  const offset = Math.max(0, Math.min(Math.floor(wanted) || 0, size - 1));
-  const { data } = await get(url("read", { offset }), signal);
+  const start = Math.max(0, Math.min(Math.floor(wanted) || 0, size - 1));
+  const read = await get(url("read", { offset: start }), signal);
+  const { data, offset, end } = wholeCharacters(read.data, start, size);
   if (data.includes("\0")) return emptyState(`A binary file of ${bytes(size)}`, "Download it.");
-  const end = Math.min(offset + PAGE_BYTES, size);
   /** @type {(label: string, to: number, exists: boolean) => HTMLElement} */
   const step = (label, to, exists) =>
     button(label, () => exists && navigateWith({ offset: Math.max(to, 0) || null }), {
@@ -149,6 +149,23 @@ async function file(url, wanted, signal) {
       !isWhole && h("div", { class: "row push" }, steps),
     ),
   ];
+}
+
+/**
+ * Moves the edges of a page out of the characters that they cut. The server returns U+FFFD for each
+ * byte of one at the start, and once for one at the end.
+ * @param {string} page
+ * @param {number} start its offset
+ * @param {number} size of the file
+ */
+function wholeCharacters(page, start, size) {
+  const stop = Math.min(start + PAGE_BYTES, size);
+  const skipped = start > 0 ? (/^\ufffd{1,3}/.exec(page)?.[0].length ?? 0) : 0;
+  const data = page.slice(skipped, stop < size && page.endsWith("\ufffd") ? -1 : undefined);
+  // The text of a file that is not UTF-8 does not tell how many bytes it had.
+  if (data.includes("\ufffd") || !data) return { data: page, offset: start, end: stop };
+  const offset = start + skipped;
+  return { data, offset, end: Math.min(offset + new TextEncoder().encode(data).length, size) };
 }
 
 /**

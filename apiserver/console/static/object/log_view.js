@@ -78,9 +78,14 @@ export class LogView {
     this.#render();
   }
 
-  /** @param {LogWriter} [writer] by default, all */
-  clear(writer) {
-    this.#lines = this.#lines.filter((line) => writer && line.writer !== writer);
+  /**
+   * @param {LogWriter} [writer] by default, all
+   * @param {string} [from] keeps the writer's lines from before this time
+   */
+  clear(writer, from = "") {
+    this.#lines = this.#lines.filter(
+      (line) => writer && (line.writer !== writer || line.time < from),
+    );
     if (writer) this.#partial.delete(writer);
     else this.#partial.clear();
     this.#render();
@@ -129,6 +134,7 @@ class LogWriter {
   #view;
   #rest = "";
   #time = "";
+  #isRewound = false;
 
   /**
    * @param {LogView} view
@@ -143,6 +149,11 @@ class LogWriter {
     // One more character than is shown marks a line as cut.
     const parts = (this.#rest + chunk).split(LINE_END).slice(-LINES_MAX - 1);
     const texts = parts.map((one) => one.slice(0, LINE_CHARS_MAX + 1));
+    const [first] = (this.#isRewound && TIMESTAMP.exec(texts[0] ?? "")) || [];
+    if (first) {
+      this.#isRewound = false;
+      this.#view.clear(this, first);
+    }
     this.#rest = texts.pop() ?? "";
     const lines = texts.map((raw) => this.#line(raw));
     this.#view.add(this, lines, this.#rest ? this.#line(this.#rest) : null);
@@ -152,6 +163,15 @@ class LogWriter {
     this.#rest = "";
     this.#view.clear(this);
   };
+
+  /**
+   * Starts another read of a log with timestamps. It replaces the lines that it repeats. Older ones
+   * stay, such as those of a container that has crashed.
+   */
+  rewind() {
+    this.#rest = "";
+    this.#isRewound = true;
+  }
 
   /** Ends the last line, if it lacks its newline. */
   close() {

@@ -7,7 +7,8 @@ import { restartable } from "../lifetime.js";
 import { currentRoute, followParams, query } from "../router.js";
 import { errorState } from "../widgets.js";
 import { attemptOptions, containersOf, defaultContainer, isInit, runOf } from "./containers.js";
-import { choice, displayFlags, downloadButton, flag, streamChoice } from "./log_controls.js";
+import { choice, displayFlags, flag, streamChoice } from "./log_controls.js";
+import { downloadButton, readLog } from "./log_download.js";
 import { LINES_MAX, LogView } from "./log_view.js";
 
 /**
@@ -28,10 +29,12 @@ export function logsTab(live, signal) {
     const containers = containersOf(live.object);
     const chosen = containers.find(({ name }) => name === params.container);
     const container = chosen ?? defaultContainer(live.object, containers);
-    update(options, controls(live.object, containers, container?.name));
+    update(options, controls(live.object, containers, container));
     view.element.classList.toggle("wrap", params.wrap !== "false");
     const isFollowed = params.follow !== "false";
-    const { stream, attempt, previous, timestamps } = params;
+    const { stream, attempt, timestamps } = params;
+    // The parameter stays in the URL when the user chooses a container that has not restarted.
+    const previous = container?.restartCount > 0 ? params.previous : null;
     const selected = { container: container?.name, stream, attempt, previous, timestamps };
     const end = { follow: isFollowed ? "true" : null, tailLines: LINES_MAX };
     const path = `${live.path}/log${query({ ...selected, ...end })}`;
@@ -55,7 +58,7 @@ export function logsTab(live, signal) {
   followParams(signal, refresh);
   live.follow(signal, refresh);
   const { name } = live.object.metadata;
-  const download = downloadButton(name, () => [{ path: wholeLog }], problem, signal);
+  const download = downloadButton(name, async () => [await readLog(wholeLog, signal)], problem);
   const toolbar = h("div", { class: "row toolbar" }, view.search, options, download);
   return h("div", { class: "card objects" }, toolbar, problem, view.element, state);
 }
@@ -63,7 +66,7 @@ export function logsTab(live, signal) {
 /**
  * @param {import("../types/objects.js").ApiObject} object
  * @param {any[]} containers
- * @param {string | undefined} selected the container
+ * @param {any} selected the container
  */
 function controls(object, containers, selected) {
   const names = containers.map((one) => [
@@ -72,11 +75,10 @@ function controls(object, containers, selected) {
   ]);
   const attempts = attemptOptions(object);
   return [
-    names.length > 1 && choice("Container", "container", names, selected),
+    names.length > 1 && choice("Container", "container", names, selected?.name),
     streamChoice(),
     attempts.length > 1 && choice("Attempt", "attempt", attempts),
-    containers.some(({ restartCount }) => restartCount > 0) &&
-      flag("Before the last restart", "previous", false),
+    selected?.restartCount > 0 && flag("Before the last restart", "previous", false),
     ...displayFlags(),
   ];
 }

@@ -4,6 +4,7 @@ import { poll } from "../api/poll.js";
 import { ApiError, get } from "../api.js";
 import { addressesOf, addressReader, serviceAddresses } from "../cluster/addresses.js";
 import { podSelector } from "../cluster/rollout.js";
+import { watchObjects } from "../cluster/watch.js";
 import { routeLink } from "../components/route_link.js";
 import { h, text, update } from "../dom.js";
 import { count, parseQuantity, quantity } from "../format.js";
@@ -13,7 +14,8 @@ import { to } from "./facts.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
-/** @typedef {{containers: {name: string, usage: Record<string, string>}[]}} PodMetrics */
+/** @typedef {{metadata: {name: string}, containers: {name: string, usage: Record<string, string>}[]}} PodMetrics */
+/** @typedef {{usage: Record<string, string>, resources: any}[]} MeasuredPod its containers */
 
 /**
  * The card is hidden if the user may not read the metrics of Pods.
@@ -24,14 +26,32 @@ export function workloadUsageCard(live, signal) {
   const content = h("div", null, loading());
   const element = card("Usage", content);
   const { namespace } = live.object.metadata;
-  const params = query({ labelSelector: podSelector(live.object) });
+  const selectors = { labelSelector: podSelector(live.object) };
+  /** @type {PodMetrics[] | undefined} */
+  let metrics;
+  /** @type {Map<string, any>} */
+  let specs = new Map();
+  const render = () => {
+    // Only a Pod's own spec has the defaults of its namespace, and the amounts of an older revision.
+    const specOf = (/** @type {PodMetrics} */ pod) =>
+      specs.get(pod.metadata.name) ?? live.object.spec.template.spec;
+    if (metrics)
+      update(content, usageMeters(metrics.map((pod) => withResources(pod, specOf(pod)))));
+  };
+  const onPods = (/** @type {ApiObject[]} */ pods) => {
+    specs = new Map(pods.map(({ metadata, spec }) => [metadata.name, spec]));
+    render();
+  };
+  // The template is the next best source, so a refusal is not reported.
+  watchObjects(`/api/v1/namespaces/${namespace}/pods`, selectors, signal, onPods, () => {});
   poll(signal, async () => {
     try {
-      const path = `/apis/metrics.k8s.io/v1beta1/namespaces/${namespace}/pods${params}`;
-      const { items } = await get(path, signal);
-      update(content, usageMeters(live.object, items));
+      const path = `/apis/metrics.k8s.io/v1beta1/namespaces/${namespace}/pods${query(selectors)}`;
+      metrics = (await get(path, signal)).items;
+      render();
       return true;
     } catch (error) {
+      metrics = undefined;
       element.hidden = error instanceof ApiError && error.code === 403;
       update(content, errorState(error));
       return false;
@@ -41,15 +61,24 @@ export function workloadUsageCard(live, signal) {
 }
 
 /**
- * It has the same height before the first measurement.
- * @param {ApiObject} workload
- * @param {PodMetrics[]} pods
+ * @param {PodMetrics} metrics
+ * @param {any} spec of the Pod
+ * @returns {MeasuredPod}
  */
-function usageMeters(workload, pods) {
-  const meters = [
-    usageMeter("CPU", "cpu", workload, pods),
-    usageMeter("Memory", "memory", workload, pods),
-  ];
+function withResources(metrics, { containers, initContainers = [] }) {
+  const all = [...containers, ...initContainers];
+  return metrics.containers.map(({ name, usage }) => ({
+    usage,
+    resources: all.find((container) => container.name === name)?.resources,
+  }));
+}
+
+/**
+ * It has the same height before the first measurement.
+ * @param {MeasuredPod[]} pods
+ */
+function usageMeters(pods) {
+  const meters = [usageMeter("CPU", "cpu", pods), usageMeter("Memory", "memory", pods)];
   return h("div", { class: "meters" }, meters);
 }
 
@@ -57,19 +86,14 @@ function usageMeters(workload, pods) {
  * The use of one resource, against its limit or else its request.
  * @param {string} label
  * @param {string} resource
- * @param {ApiObject} workload
- * @param {PodMetrics[]} pods
+ * @param {MeasuredPod[]} pods
  */
-function usageMeter(label, resource, workload, pods) {
-  const { containers, initContainers = [] } = workload.spec.template.spec;
-  const measured = pods.flatMap((pod) => pod.containers);
+function usageMeter(label, resource, pods) {
+  const measured = pods.flat();
   const used = measured.reduce((sum, { usage }) => sum + parseQuantity(usage[resource]), 0);
   // One container without a limit leaves the sum without one, and likewise for a request.
   const total = (/** @type {"requests" | "limits"} */ field) => {
-    const amounts = measured.map(({ name }) => {
-      const container = [...containers, ...initContainers].find((other) => other.name === name);
-      return parseQuantity(container?.resources?.[field]?.[resource]);
-    });
+    const amounts = measured.map(({ resources }) => parseQuantity(resources?.[field]?.[resource]));
     return amounts.includes(0) ? 0 : amounts.reduce((sum, amount) => sum + amount, 0);
   };
   const requested = total("requests");

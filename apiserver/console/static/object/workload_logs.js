@@ -8,7 +8,8 @@ import { count, number } from "../format.js";
 import { restartable } from "../lifetime.js";
 import { currentRoute, followParams, query } from "../router.js";
 import { errorState, notice } from "../widgets.js";
-import { choice, displayFlags, downloadButton, streamChoice } from "./log_controls.js";
+import { choice, displayFlags, streamChoice } from "./log_controls.js";
+import { downloadButton, readLogs } from "./log_download.js";
 import { LINES_MAX, LogView } from "./log_view.js";
 
 /** @typedef {import("../types/views.js").ViewPage} ViewPage */
@@ -20,6 +21,9 @@ import { LINES_MAX, LogView } from "./log_view.js";
 
 /** Each log is a stream through the server to an agent. */
 const STREAMS_MAX = 24;
+
+/** The most rows that a view returns. */
+const MEMBERS_MAX = 500;
 
 /**
  * @param {import("../types/objects.js").LiveObject} live
@@ -37,8 +41,14 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
   const [view, nextWatch] = [new LogView(signal), restartable(signal)];
   const [controls, problem, skipped] = [h("div", { class: "contents" }), h("div"), h("div")];
   const state = h("div", { class: "pager muted", role: "status" }, "Loading…");
-  /** @type {LogSource[]} */
-  let sources = [];
+  /** @type {(container: string | undefined) => string[]} */
+  const chosenNames = (container) =>
+    container ? [container] : containers.length > 0 ? namesOf(containers) : [""];
+  /** @type {(member: string, container: string, params?: object) => string} */
+  const logPath = (member, container, params) => {
+    const { stream, timestamps } = currentRoute().params;
+    return `${objectPath(type, namespace, member)}/log${query({ container, stream, timestamps, ...params })}`;
+  };
   let shown = "";
   followParams(signal, ({ container, stream: output, timestamps, follow, wrap, tab }) => {
     const options = namesOf([...containers, ...initContainers]).map((one) => [one]);
@@ -51,16 +61,15 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
     shown = wanted;
     view.clear();
     const watchSignal = nextWatch();
-    const names = container ? [container] : containers.length > 0 ? namesOf(containers) : [""];
+    const names = chosenNames(container);
     const logs = new MergedLogs(view, skipped, watchSignal);
     const show = (/** @type {ViewPage} */ { rows, total }) => {
-      sources = rows.flatMap(({ object: { metadata } }) =>
+      const sources = rows.flatMap(({ object: { metadata } }) =>
         names.map((one) => ({
           id: `${metadata.uid}/${one}`,
-          label: names.length > 1 ? `${metadata.name}/${one}` : metadata.name,
+          label: labelOf(metadata.name, one, names),
           version: metadata.resourceVersion,
-          url: (/** @type {object | undefined} */ more) =>
-            `${objectPath(type, namespace, metadata.name)}/log${query({ container: one, stream: output, timestamps, ...more })}`,
+          url: (/** @type {object | undefined} */ more) => logPath(metadata.name, one, more),
         })),
       );
       logs.follow(sources);
@@ -76,10 +85,47 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
     if (follow === "false") readOnce();
     else stream(`${path}&watch=true`, watchSignal, show, readOnce);
   });
-  const whole = () => sources.map(({ label, url }) => ({ label, path: url() }));
-  const download = downloadButton(name, whole, problem, signal);
+  const readAll = async () => {
+    const names = chosenNames(currentRoute().params.container);
+    const members = await listMembers(pathOf(type, namespace), only, signal);
+    const logs = members.flatMap((member) =>
+      names.flatMap((one) => {
+        const label = labelOf(member, one, names);
+        const previous = logPath(member, one, { previous: "true" });
+        return [
+          { label: `${label} (previous)`, path: previous, isOptional: true },
+          { label, path: logPath(member, one), isOptional: false },
+        ];
+      }),
+    );
+    return readLogs(logs, signal);
+  };
+  const download = downloadButton(name, readAll, problem);
   const toolbar = h("div", { class: "row toolbar" }, view.search, controls, download);
   return h("div", { class: "card objects" }, toolbar, problem, skipped, view.element, state);
+}
+
+/** @type {(member: string, container: string, containers: string[]) => string} */
+const labelOf = (member, container, containers) =>
+  containers.length > 1 ? `${member}/${container}` : member;
+
+/**
+ * The names of all Pods or tasks of a workload, including those whose logs are not followed.
+ * @param {string} path of their collection
+ * @param {import("../components/object_table.js").TableOptions["only"]} only
+ * @param {AbortSignal} signal
+ */
+async function listMembers(path, only, signal) {
+  /** @type {ViewPage} */
+  const { rows, total } = await get(
+    path + query({ view: "true", limit: MEMBERS_MAX, ...only }),
+    signal,
+  );
+  if (rows.length < total) {
+    const limit = `the limit here is ${MEMBERS_MAX} of these ${number(total)} Pods or tasks`;
+    throw new Error(`Nothing was saved, because ${limit}. Use stoa logs.`);
+  }
+  return rows.map((row) => row.object.metadata.name);
 }
 
 /** Keeps one stream open for each source. */
@@ -131,7 +177,7 @@ class MergedLogs {
       this.#showErrors();
     };
     const onOpen = () => {
-      writer.clear();
+      writer.rewind();
       report({ message: "" });
     };
     while (!signal.aborted) {
