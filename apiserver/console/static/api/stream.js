@@ -1,6 +1,12 @@
 // Watches and logs that reconnect.
 
-import { endOutage, nextRecovery, startOutage, waitForResponse } from "./connection.js";
+import {
+  endOutage,
+  nextRecovery,
+  startOutage,
+  waitForQuorum,
+  waitForResponse,
+} from "./connection.js";
 import { isTimeout } from "./deadline.js";
 import { ApiError, KEY_NAME, noResponse, send, UNAVAILABLE_CODES } from "./request.js";
 import { socketFetch } from "./socket_fetch.js";
@@ -81,8 +87,9 @@ export function streamText(path, signal, onText, onError, options = {}) {
       onText(chunk);
     }
   };
-  // A first 503 says that the task's agent is down, which is no matter of the connection.
-  const isRetried = (/** @type {ApiError} */ error) => hasStarted || error.code === 0;
+  // Outside an outage, a first 503 says that the task's agent is down.
+  const isRetried = (/** @type {ApiError} */ error, /** @type {number} */ start) =>
+    hasStarted || error.code === 0 || waitForQuorum(start);
   return retry(read, signal, isRetried).catch((error) => report(error, signal, onError));
 }
 
@@ -90,12 +97,13 @@ export function streamText(path, signal, onText, onError, options = {}) {
  * Repeats `attempt` while it fails because the server is unavailable, and after each outage.
  * @param {Attempt} attempt
  * @param {AbortSignal} signal
- * @param {(error: ApiError) => boolean} [isRetried]
+ * @param {(error: ApiError, start: number) => boolean | Promise<boolean>} [isRetried]
  */
 async function retry(attempt, signal, isRetried = () => true) {
   const onConnected = () => endOutage(attempt);
   try {
     for (let failures = 0; ; failures++) {
+      const start = performance.now();
       const recovery = nextRecovery();
       try {
         return await attempt({ signal: AbortSignal.any([signal, recovery]), onConnected });
@@ -103,7 +111,7 @@ async function retry(attempt, signal, isRetried = () => true) {
         signal.throwIfAborted();
         if (recovery.aborted) continue;
         const isTransient = error instanceof ApiError && TRANSIENT_CODES.includes(error.code);
-        if (!isTransient || !isRetried(error)) throw error;
+        if (!isTransient || !(await isRetried(error, start))) throw error;
         startOutage(attempt, error.message);
         await backoff(failures);
         await waitForResponse();
