@@ -102,8 +102,12 @@ tenantTest("a selection outlasts paging, and a changed row is left alone", async
   await create("row-58");
   await button(dialog, "Delete").click();
   await shows(dialog, /row-57Changed.*needed.*row-58Changed.*created again.*row-59Accepted/);
-  const { items } = await api("GET", `${CONFIG_MAPS}?labelSelector=listed`);
-  assert.equal(items.length, 50);
+  const left = async () => (await api("GET", `${CONFIG_MAPS}?labelSelector=listed`)).items.length;
+  await shows(dialog, "Confirm again for the 2 that changed");
+  assert.equal(await left(), 50);
+  await button(dialog, "Delete").click();
+  await shows(dialog, "3 accepted, 0 failed");
+  assert.equal(await left(), 48);
 });
 
 tenantTest("Apply shows its diff, a later change, and the line of an error", async (page) => {

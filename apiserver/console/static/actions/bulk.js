@@ -28,7 +28,8 @@ import { restart, scale } from "./workload.js";
  * @typedef {object} BulkRow
  * @property {ViewMetadata} metadata
  * @property {HTMLElement} cell shows what the action will do, and then its result
- * @property {ActionReview} [review] absent if the action is impossible
+ * @property {ActionReview | null} review null unless the action is possible, and still to be done
+ * @property {boolean} [isAccepted]
  */
 
 /** Over HTTP/1.1, a browser has six connections. */
@@ -63,18 +64,21 @@ async function open(action, selection, signal) {
   const { label, isDestructive } = action;
   const { type, objects, deselect } = selection;
   /** @type {BulkRow[]} */
-  const rows = objects.map((metadata) => ({ metadata, cell: h("div", { class: "stack" }, "…") }));
+  const rows = objects.map((metadata) => ({
+    metadata,
+    cell: h("div", { class: "stack" }, "…"),
+    review: null,
+  }));
   const shared = h("div", { class: "stack notices" });
-  const summary = h("p", { role: "status" });
+  const summary = h("p", { role: "status", tabindex: -1 });
   const run = async (/** @type {HTMLDialogElement} */ dialog) => {
+    shared.inert = true;
+    await forEachRow(rows, dialog, (row) => confirmRow(row, deselect));
+    shared.inert = false;
+    update(summary, summaryOf(rows));
+    if (rows.some(({ review }) => review)) return summary.focus();
+
     shared.remove();
-    let accepted = 0;
-    await forEachRow(rows, dialog, async (row) => {
-      if (!(await confirmRow(row))) return;
-      accepted++;
-      deselect(row.metadata);
-    });
-    update(summary, `${number(accepted)} accepted, ${number(rows.length - accepted)} failed.`);
     const close = button("Close", () => dialog.close(), { class: "primary" });
     dialog.querySelector(".buttons")?.replaceChildren(close);
     close.focus();
@@ -157,28 +161,44 @@ function showForms(rows, shared) {
     if (differs) input.value = "";
   }
   shared.addEventListener("input", () => {
-    for (const form of forms) copyValues(fields, form.fields ?? []);
+    for (const { review } of rows) copyValues(fields, review?.form?.fields ?? []);
   });
   shared.append(...(isSameEffect ? [h("p", null, forms[0].effect)] : []), ...fields);
 }
 
 /**
- * Returns true if the server has accepted the row's request.
+ * A row that has changed keeps its review, so that the user can confirm it again.
  * @param {BulkRow} row
+ * @param {BulkSelection["deselect"]} deselect
  */
-async function confirmRow(row) {
-  if (!row.review) return false;
+async function confirmRow(row, deselect) {
+  const { review } = row;
+  if (!review) return;
+  row.review = null;
   /** @type {string[]} */
   const warnings = [];
   try {
-    const change = await row.review.confirm((warning) => warnings.push(warning));
-    if (change) showResult(row, badge("Changed", "warn"), change);
-    else showResult(row, badge("Accepted", "ok"), text(warnings.join("\n")));
-    return !change;
+    const change = await review.confirm((warning) => warnings.push(warning));
+    if (change) {
+      showResult(row, badge("Changed", "warn"), change);
+      row.cell.append(review.form?.details ?? "");
+      if (review.form) row.review = review;
+      return;
+    }
+    showResult(row, badge("Accepted", "ok"), text(warnings.join("\n")));
+    row.isAccepted = true;
+    deselect(row.metadata);
   } catch (error) {
     showResult(row, badge("Failed", "bad"), text(/** @type {Error} */ (error).message));
-    return false;
   }
+}
+
+/** @param {BulkRow[]} rows */
+function summaryOf(rows) {
+  const accepted = rows.filter(({ isAccepted }) => isAccepted).length;
+  const changed = rows.filter(({ review }) => review).length;
+  const ended = `${number(accepted)} accepted, ${number(rows.length - accepted - changed)} failed.`;
+  return changed > 0 ? `${ended} Confirm again for the ${number(changed)} that changed.` : ended;
 }
 
 /**

@@ -66,10 +66,11 @@ export async function deletionEffects(type, object) {
     ownedObjects(type, object),
   ]);
   const deleted = type.id === "cronjobs.batch" ? "Deleted with their Pods" : "Deleted with it";
-  return (keepsOwned) => [
-    ...effects,
-    { outcome: keepsOwned ? "Kept, but no longer managed by it" : deleted, objects: owned },
-  ];
+  return (keepsOwned) => {
+    const outcome = keepsOwned ? "Kept, but no longer managed by it" : deleted;
+    // A workload replaces its Pods all the time, and whoever deletes it means those too.
+    return [...effects, { outcome, objects: owned, isExpected: true }];
+  };
 }
 
 /**

@@ -24,7 +24,7 @@ import { pluralTitle } from "../shell/navigation.js";
  * @typedef {object} Dependents
  * @property {string} outcome such as "Deleted with it"
  * @property {ObjectNames[]} objects
- * @property {boolean} [isUnharmed] if so, another such object needs no new confirmation
+ * @property {boolean} [isExpected] if so, another such object needs no new confirmation
  */
 
 /** The most rows that a view returns. */
@@ -103,7 +103,7 @@ export function dependentsView(groups) {
  */
 export function affectedNames(groups) {
   return groups
-    .filter(({ isUnharmed }) => !isUnharmed)
+    .filter(({ isExpected }) => !isExpected)
     .flatMap(({ objects }) => objects)
     .flatMap(({ title, names }) => names.map((name) => `${name} (${title})`));
 }

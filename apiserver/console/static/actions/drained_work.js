@@ -60,7 +60,7 @@ export async function drainedWork(agent) {
     const untilTheirEnd = {
       outcome: "Left to run until they end",
       objects: where((run) => run.isLeftToFinish),
-      isUnharmed: true,
+      isExpected: true,
     };
     return [
       {
@@ -79,7 +79,7 @@ export async function drainedWork(agent) {
       {
         outcome: "Stopped, and started again on another agent",
         objects: where((run) => !run.isLeftToFinish && run.runsAgain),
-        isUnharmed: true,
+        isExpected: true,
       },
     ];
   };

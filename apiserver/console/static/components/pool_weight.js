@@ -80,7 +80,8 @@ export function poolWeight(live, signal) {
   }
 
   live.follow(signal, (pool) => {
-    if (isEdited) return;
+    // The watch can lag behind the response to a write.
+    if (isEdited || Number(pool.metadata.generation) < Number(seen.metadata.generation)) return;
     if (pool.spec.weight !== seen.spec.weight) reset(HINT);
     seen = pool;
     input.value = pool.spec.weight;
