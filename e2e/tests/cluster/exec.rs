@@ -41,6 +41,7 @@ fn exec_cp_and_port_forward_work() {
         .await?;
         tokio::try_join!(Box::pin(check_exec(&cluster)), Box::pin(check_cp(&cluster)))?;
         check_terminal(&client).await?;
+        check_hangup(&cluster, &client).await?;
         check_stdin(&cluster).await?;
         check_client_disconnect(&cluster, &client).await?;
         check_port_forward(&cluster).await?;
@@ -221,6 +222,24 @@ async fn check_terminal(client: &kube::Client) -> TestResult<()> {
     assert_eq!(ending, ExecResult::Exit(0), "{shown:?}");
     assert!(shown.ends_with("43 132\r\n"), "{shown:?}");
     Ok(())
+}
+
+/// Checks that a lost client hangs up the foreground job of its terminal, and that `nohup` protects a
+/// job.
+async fn check_hangup(cluster: &TestCluster, client: &kube::Client) -> TestResult<()> {
+    const TYPED: &str = "nohup sh -c ': > ready; until [ -e go ]; do sleep 0.1; done; echo kept > upload' &
+        until [ -e ready ]; do sleep 0.1; done
+        sh -c 'trap \"echo hangup > upload; exit\" HUP; echo waiting > upload; sleep 1000 & wait'\n";
+    let (mut writer, reader) =
+        socket::dial(client, &path("exec+sh", "&stdin=true&tty=true")).await?;
+    let typed = ChannelFrame::Data(STDIN, TYPED.into());
+    assert_eq!(writer.send_frame(&typed).await, Some(()));
+    wait_for_upload(cluster, "waiting").await?;
+
+    drop((writer, reader));
+    wait_for_upload(cluster, "hangup").await?;
+    exec(cluster, ": > go").await?;
+    wait_for_upload(cluster, "kept").await
 }
 
 /// Checks that a command gets all input of a client that never reads, and outlives that client.

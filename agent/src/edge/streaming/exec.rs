@@ -1,7 +1,8 @@
 //! Exec: runs a command in a run's container, connected to the client's streams.
 //!
 //! The supervisor executable joins the container's namespaces and cgroups and then execs the
-//! command (`process/enter.rs`). As under a kubelet, a disconnect only ends the command's input.
+//! command (`process/enter.rs`). A disconnect hangs up the command's terminal, as sshd does. Without
+//! a terminal it only ends the command's input, as under a kubelet.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -89,13 +90,19 @@ impl ExecProcess {
         })
     }
 
-    /// Ends the input of a command whose client has disconnected, and lets it finish. Before version
-    /// 5 of the protocol, a client has no other way to end an upload.
+    /// Hangs up the terminal of a command whose client has disconnected, or else ends its input, and
+    /// lets it finish. Before version 5 of the protocol, a client has no other way to end an upload.
     pub(super) async fn finish_detached(mut self) {
+        drop(self.input);
+        if self.terminal.take().is_some() {
+            // This closes the last descriptor of the master side. The kernel then sends SIGHUP to the
+            // command, which leads the session, and to the foreground job once the command has exited.
+            self.outputs.clear();
+        }
+
         let discards = join_all(self.outputs.into_iter().map(|(_, output)| discard(output)));
-        let is_terminal = self.terminal.take().is_some();
         let work = async {
-            tokio::join!(end_input(self.input, is_terminal), discards);
+            discards.await;
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -109,7 +116,6 @@ impl ExecProcess {
 }
 
 async fn discard(output: OutputReader) {
-    // A PTY reports EOF as an error.
     let _ended = tokio::io::copy(
         &mut output.take(DISCARDED_BYTES_MAX),
         &mut tokio::io::sink(),

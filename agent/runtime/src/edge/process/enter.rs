@@ -6,9 +6,10 @@ use std::io::{self, ErrorKind, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::ExitCode;
 
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
 use rustix::stdio;
-use rustix::termios::isatty;
+use rustix::termios::{isatty, tcgetattr};
 use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 
 use super::steps::UserNamespace;
@@ -206,6 +207,10 @@ impl ContainerExec {
             launch::apply_process_steps(&self.plan, users)?;
         }
         launch::claim_terminal();
+        // A terminal that was hung up before this process claimed it has sent no SIGHUP.
+        if matches!(tcgetattr(stdio::stdin()), Err(Errno::IO)) {
+            return Err(io::Error::other("the terminal has been closed"));
+        }
         Ok(())
     }
 }
