@@ -18,6 +18,7 @@ use stoa_objects::status::StatusError;
 use stoa_registry::vault::seal::DataKey;
 use stoa_store::StoreView;
 
+use super::claims;
 use crate::impersonation::Impersonation;
 use crate::pki::CertIdentity;
 
@@ -27,8 +28,13 @@ pub(crate) const PER_USER_MAX: usize = 16;
 /// How many sessions the cluster may have, and how many links. Only administrators get further ones.
 pub(crate) const TOTAL_MAX: usize = 10_000;
 
-/// Maximum size of a credential with its impersonation. A service account token is under 1 KiB.
-const PARENT_BYTES_MAX: usize = 8 << 10;
+/// Maximum size of a credential with its refresh token and its impersonation. It is the size of a
+/// request's headers. An ID token with 200 groups has 11 KiB if they are GUIDs, and more if they are names.
+pub(crate) const PARENT_BYTES_MAX: usize = 64 << 10;
+
+/// The same for a service account, whose token is under 1 KiB. A tenant can create any number of
+/// accounts, and so fill all the cluster's sessions.
+const ACCOUNT_PARENT_BYTES_MAX: usize = 8 << 10;
 
 /// A session as the API shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -202,10 +208,16 @@ impl SessionRecord {
         secret: &str,
     ) -> Result<Self, StatusError> {
         let plain = serde_json::to_vec(parent).map_err(StatusError::internal)?;
-        if plain.len() > PARENT_BYTES_MAX {
+        let bytes_max = if session.owner().starts_with(claims::PREFIX) {
+            ACCOUNT_PARENT_BYTES_MAX
+        } else {
+            PARENT_BYTES_MAX
+        };
+        if plain.len() > bytes_max {
             return Err(StatusError::bad_request(format!(
-                "the credential and the impersonation headers exceed {PARENT_BYTES_MAX} bytes, which \
-                 is too large for a console session"
+                "the credential has {} bytes, and a console session holds at most {bytes_max}: use \
+                 one with fewer groups or claims",
+                plain.len()
             )));
         }
         let sealed = DataKey::new(0, secret.as_bytes()).seal(session.name.as_bytes(), &plain);
@@ -269,9 +281,21 @@ mod tests {
         assert!(!String::from_utf8_lossy(&sealed).contains("the-token"));
         record.session.name.push('0');
         assert!(record.open("secret").is_none());
-        let large = parent(&"x".repeat(PARENT_BYTES_MAX));
-        let refused = SessionRecord::seal(record.session, &large, "secret");
-        assert_eq!(refused.unwrap_err().code(), 400);
+    }
+
+    #[test]
+    fn a_user_may_have_a_larger_credential_than_a_service_account() {
+        for (owner, bytes_max) in [
+            ("ann", PARENT_BYTES_MAX),
+            ("system:serviceaccount:a:b", ACCOUNT_PARENT_BYTES_MAX),
+        ] {
+            let seal = |bytes| {
+                let session = ConsoleSession::new(SessionStage::Link, (owner, None), (0, None), 7);
+                SessionRecord::seal(session, &parent(&"x".repeat(bytes)), "secret")
+            };
+            assert!(seal(bytes_max - 100).is_ok(), "{owner}");
+            assert_eq!(seal(bytes_max).unwrap_err().code(), 400, "{owner}");
+        }
     }
 
     #[test]

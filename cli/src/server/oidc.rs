@@ -44,6 +44,17 @@ pub(super) struct OidcFlags {
         requires = "oidc_issuer_url"
     )]
     oidc_scope: Vec<String>,
+    /// Parameter that the console sends to the provider's sign-in page, e.g. access_type=offline; may be
+    /// repeated [default: prompt=consent with the scope offline_access]
+    #[arg(
+        long,
+        env = "STOA_OIDC_AUTH_PARAM",
+        value_name = "NAME=VALUE",
+        value_delimiter = ',',
+        value_parser = parse_pair,
+        requires = "oidc_issuer_url"
+    )]
+    oidc_auth_param: Vec<(String, String)>,
     /// CAs of the provider's certificate, in place of the host's
     #[arg(
         long,
@@ -85,12 +96,12 @@ pub(super) struct OidcFlags {
     )]
     oidc_groups_prefix: Option<String>,
     /// Claim that those tokens must have, e.g. hd=example.com; may be repeated
-    #[arg(long, env = "STOA_OIDC_REQUIRED_CLAIM", value_name = "CLAIM=VALUE", value_parser = parse_claim, requires = "oidc_issuer_url")]
+    #[arg(long, env = "STOA_OIDC_REQUIRED_CLAIM", value_name = "CLAIM=VALUE", value_parser = parse_pair, requires = "oidc_issuer_url")]
     oidc_required_claim: Vec<(String, String)>,
 }
 
-fn parse_claim(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("expected CLAIM=VALUE")?;
+fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 
@@ -128,6 +139,7 @@ impl OidcFlags {
             ca_bundle,
             client_secret: secret,
             scopes: self.oidc_scope,
+            auth_params: self.oidc_auth_param,
             username_prefix: match self.oidc_username_prefix {
                 None if username_claim != "email" => format!("{issuer}#"),
                 prefix => prefix.filter(|it| it != "-").unwrap_or_default(),

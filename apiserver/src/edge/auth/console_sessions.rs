@@ -31,8 +31,20 @@ use crate::{ambient, impersonation};
 /// The header with the session's key.
 pub(crate) const KEY_HEADER: HeaderName = HeaderName::from_static("stoa-session-key");
 
+/// The header in which a sign-in has the key of the browser's previous session. A request with
+/// [`KEY_HEADER`] would be refused if that session has ended.
+pub(crate) const REPLACED_KEY_HEADER: HeaderName =
+    HeaderName::from_static("stoa-replaced-session-key");
+
 /// How often the leader removes expired records. They are refused from the moment they expire.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A session whose record a request's key and cookie have opened.
+struct PresentedSession {
+    session: ConsoleSession,
+    secret: String,
+    parent: SessionParent,
+}
 
 /// Returns 128 random bits as text.
 pub(crate) fn new_secret() -> String {
@@ -59,26 +71,58 @@ pub(crate) async fn authenticate(
             "a console session cannot impersonate: run `stoa console --as USER` instead",
         ));
     }
-    let key = head.headers.get(KEY_HEADER);
-    let key = key.and_then(|key| key.to_str().ok()?.split_once('.'));
-    let (name, half) = key.ok_or_else(ended_session)?;
-    let record = find(authenticator.store(), SessionStage::Session, name).await?;
-    let record = record.ok_or_else(ended_session)?;
-    let cookies = browser_checks::session_cookies(head, authenticator.store().cluster_id());
-    let mut secrets = cookies.into_iter().map(|cookie| format!("{cookie}.{half}"));
-    let opened = secrets.find_map(|secret| Some((record.open(&secret)?, secret)));
-    let (parent, secret) = opened.ok_or_else(ended_session)?;
-    let renewal = session_renewal::renewed(authenticator, (&record.session, &secret), parent);
-    let parent = Box::pin(renewal).await?;
-    let session = Some(HoldingSession::new(
-        SessionStage::Session,
-        record.session,
+    let presented = presented_session(authenticator.store(), head, &KEY_HEADER).await?;
+    let PresentedSession {
+        session,
         secret,
-    ));
+        parent,
+    } = presented.ok_or_else(ended_session)?;
+    let renewal = session_renewal::renewed(authenticator, (&session, &secret), parent);
+    let parent = Box::pin(renewal).await?;
+    let session = Some(HoldingSession::new(SessionStage::Session, session, secret));
     let (user, authentication) = authenticate_parent(authenticator, parent, session, head).await?;
     let user = authentication.impersonated().cloned().unwrap_or(user);
     authenticator.console_used.notify_one();
     Ok((user, authentication))
+}
+
+/// Returns `None` unless the header has the key of a session, and the request has its cookie.
+async fn presented_session(
+    store: &ReplicatedStore,
+    head: &Parts,
+    key_header: &HeaderName,
+) -> Result<Option<PresentedSession>, StatusError> {
+    let key = head.headers.get(key_header);
+    let Some((name, half)) = key.and_then(|key| key.to_str().ok()?.split_once('.')) else {
+        return Ok(None);
+    };
+    let Some(record) = find(store, SessionStage::Session, name).await? else {
+        return Ok(None);
+    };
+
+    let cookies = browser_checks::session_cookies(head, store.cluster_id());
+    let mut secrets = cookies.into_iter().map(|cookie| format!("{cookie}.{half}"));
+    let opened = secrets.find_map(|secret| Some((record.open(&secret)?, secret)));
+    Ok(opened.map(|(parent, secret)| PresentedSession {
+        session: record.session,
+        secret,
+        parent,
+    }))
+}
+
+/// Ends the session whose key is in this header. Returns the credential that it held, or `None` if the
+/// request presents no session.
+pub(crate) async fn end(
+    store: &ReplicatedStore,
+    head: &Parts,
+    key_header: &HeaderName,
+) -> Result<Option<ParentCredential>, StatusError> {
+    let Some(presented) = presented_session(store, head, key_header).await? else {
+        return Ok(None);
+    };
+    let key = SessionStage::Session.key(&presented.session.name);
+    remove(store, vec![key]).await?;
+    Ok(Some(presented.parent.credential))
 }
 
 /// Authenticates a link's code, without using it up. Returns the user who created the link.

@@ -46,6 +46,9 @@ pub struct OidcOptions {
     pub client_secret: Option<String>,
     /// What the console asks for. If empty, it asks for the usual scopes that the provider lists.
     pub scopes: Vec<String>,
+    /// Further parameters of the console's authorization request. If empty, it sends `prompt=consent`
+    /// with the scope `offline_access`.
+    pub auth_params: Vec<(String, String)>,
     /// The CAs of the provider's certificate in PEM, or empty for the host's.
     pub ca_bundle: Vec<u8>,
     /// The claim with the user's name.
@@ -80,6 +83,7 @@ struct ProviderMetadata {
     /// A provider of tokens for machines has neither endpoint.
     authorization_endpoint: Option<String>,
     token_endpoint: Option<String>,
+    revocation_endpoint: Option<String>,
     #[serde(default)]
     scopes_supported: Vec<String>,
 }

@@ -1,4 +1,5 @@
-//! Replaces the ID token of a console session before it expires.
+//! Replaces the ID token of a console session before it expires, and revokes the refresh token when the
+//! user signs out.
 //!
 //! A provider may take a second use of a refresh token for theft. So a request first postpones the next
 //! renewal in the store, and only the request whose write succeeds asks the provider.
@@ -62,6 +63,23 @@ pub(crate) async fn renewed(
         credential,
         ..parent
     })
+}
+
+/// Revokes the refresh token of a session that has ended, if it had one. Nobody waits for the provider:
+/// the token has no other copy, so the session has ended whatever the provider responds.
+pub(crate) fn revoke(authenticator: &Authenticator, credential: ParentCredential) {
+    let ParentCredential::Renewable(token) = credential else {
+        return;
+    };
+    let Some(oidc) = authenticator.oidc.clone() else {
+        return;
+    };
+    let engine = authenticator.engine.clone();
+    tokio::spawn(async move {
+        if let Err(failure) = Box::pin(oidc.revoke(&engine, &token.refresh_token)).await {
+            tracing::warn!(%failure, "cannot revoke the refresh token of a console session");
+        }
+    });
 }
 
 impl OpenSession {

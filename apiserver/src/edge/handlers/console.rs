@@ -15,12 +15,14 @@ use stoa_objects::status::StatusError;
 use stoa_objects::user::RequestAttributes;
 
 use crate::ambient;
-use crate::authn::TOKEN_BYTES_MAX;
-use crate::authn::session::{ConsoleSession, ParentCredential, SessionParent, SessionStage};
+use crate::authn::session::{
+    ConsoleSession, PARENT_BYTES_MAX, ParentCredential, SessionParent, SessionStage,
+};
 use crate::edge::audit::AuditRecord;
-use crate::edge::auth::access_grant::ended_session;
+use crate::edge::auth::access_grant::{Authentication, ended_session};
+use crate::edge::auth::console_sessions::{KEY_HEADER, REPLACED_KEY_HEADER};
 use crate::edge::auth::oidc::{AuthorizationCode, ProviderTokens};
-use crate::edge::auth::{browser_checks, console_sessions, token_auth};
+use crate::edge::auth::{browser_checks, console_sessions, session_renewal, token_auth};
 use crate::edge::context::ApiContext;
 use crate::edge::extract::{ApiState, Caller};
 use crate::edge::transport::negotiate::{self, header_text};
@@ -115,7 +117,9 @@ pub(crate) async fn sign_out(
         .ok_or_else(ended_session)?
         .name;
     audit(&head, &attributes("delete", "consolesessions", name));
-    console_sessions::remove(context.store(), vec![SessionStage::Session.key(name)]).await?;
+    if let Some(credential) = console_sessions::end(context.store(), &head, &KEY_HEADER).await? {
+        session_renewal::revoke(&context.authenticator, credential);
+    }
     let cluster_id = context.store().cluster_id();
     let cookie = browser_checks::set_cookie(&head, (cluster_id, caller.is_tls), "", 0);
     with_cookie(response::value(200, &json!({})), cookie)
@@ -129,7 +133,7 @@ pub(crate) async fn sign_in(
     body: Body,
 ) -> Result<Response, StatusError> {
     browser_checks::check_same_origin(&head)?;
-    let body = context.body_reader.read(body, TOKEN_BYTES_MAX).await?;
+    let body = context.body_reader.read(body, PARENT_BYTES_MAX).await?;
     let body = codec::from_slice(&body).map_err(|_malformed| {
         StatusError::bad_request(r#"the body must be {"code": "..."} or {"token": "..."}"#)
     })?;
@@ -172,11 +176,26 @@ pub(crate) async fn sign_in(
         &secret,
     )
     .await?;
+    Box::pin(end_replaced_session(&context, &head, &authentication)).await;
     let max_age_s = session.expires_s().saturating_sub(ambient::now_s());
     let cluster_id = context.store().cluster_id();
     let cookie = browser_checks::set_cookie(&head, (cluster_id, caller.is_tls), &cookie, max_age_s);
     let created = response::value(201, &json!({"key": format!("{}.{half}", session.name)}));
     with_cookie(response::confidential(created), cookie)
+}
+
+/// Ends the browser's previous session, from which it could no longer sign out.
+async fn end_replaced_session(context: &ApiContext, head: &Parts, successor: &Authentication) {
+    match console_sessions::end(context.store(), head, &REPLACED_KEY_HEADER).await {
+        // Two sign-ins of one browser may share a grant at the provider. Revoking the old refresh token
+        // would then revoke the new one.
+        Ok(Some(credential)) if !successor.is_renewable() => {
+            session_renewal::revoke(&context.authenticator, credential);
+        }
+        Ok(_) => {}
+        // The link or the code is used up, so the sign-in must succeed.
+        Err(failure) => tracing::warn!(%failure, "cannot end a replaced console session"),
+    }
 }
 
 async fn redeem(

@@ -6,6 +6,7 @@ use std::sync::PoisonError;
 use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::Full;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -20,8 +21,11 @@ use crate::engine::ApiEngine;
 
 pub(super) const REDEMPTIONS_MAX: usize = 32;
 
+/// The scope that brings a refresh token.
+const OFFLINE_ACCESS: &str = "offline_access";
+
 /// They bring the claims that name users and groups, and a refresh token.
-const USUAL_SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
+const USUAL_SCOPES: [&str; 4] = ["email", "profile", "groups", OFFLINE_ACCESS];
 
 /// Some providers do not decode a client's secret, so nothing is encoded that need not be.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -37,6 +41,8 @@ pub(crate) struct AuthorizationRequest {
     endpoint: String,
     client_id: String,
     scope: String,
+    /// Further query parameters.
+    params: Vec<(String, String)>,
 }
 
 /// What the page has once the user has returned from the provider.
@@ -78,6 +84,11 @@ impl OidcVerifier {
             let chosen = self.options.scopes.iter().map(String::as_str);
             scopes.extend(chosen.filter(|scope| *scope != "openid"));
         }
+        let mut params = self.options.auth_params.clone();
+        // A strict provider ignores the scope without this parameter (OpenID Connect Core, section 11).
+        if params.is_empty() && scopes.contains(&OFFLINE_ACCESS) {
+            params.push(("prompt".to_owned(), "consent".to_owned()));
+        }
         // The page navigates there, and must not run a `javascript:` URL.
         let endpoint = metadata.authorization_endpoint;
         let endpoint = endpoint.filter(|url| url.starts_with("https://"));
@@ -85,6 +96,7 @@ impl OidcVerifier {
             endpoint,
             client_id: self.options.client_id.clone(),
             scope: scopes.join(" "),
+            params,
         }))
     }
 
@@ -135,17 +147,52 @@ impl OidcVerifier {
         self.request_tokens(engine, &fields).await
     }
 
+    /// Revokes a refresh token (RFC 7009), if the provider has an endpoint for that.
+    ///
+    /// # Errors
+    /// 401 if the provider refuses, 503 without a response.
+    pub(crate) async fn revoke(
+        &self,
+        engine: &ApiEngine,
+        refresh_token: &str,
+    ) -> Result<(), StatusError> {
+        let Some(endpoint) = self.provider_metadata(engine).await?.revocation_endpoint else {
+            return Ok(());
+        };
+        let fields = [
+            ("token", refresh_token),
+            ("token_type_hint", "refresh_token"),
+        ];
+        let refused = |problem: &str| {
+            StatusError::unauthorized_text(format!("the OIDC provider refuses: {problem}"))
+        };
+        self.post_form(engine, &endpoint, &fields, refused).await?;
+        Ok(())
+    }
+
     async fn request_tokens(
         &self,
         engine: &ApiEngine,
         fields: &[(&str, &str)],
     ) -> Result<ProviderTokens, StatusError> {
-        let refused = |problem: String| {
+        let refused = |problem: &str| {
             StatusError::unauthorized_text(format!("the OIDC provider gives no token: {problem}"))
         };
         let endpoint = self.provider_metadata(engine).await?.token_endpoint;
-        let endpoint = endpoint.ok_or_else(|| refused("it has no token_endpoint".to_owned()))?;
+        let endpoint = endpoint.ok_or_else(|| refused("it has no token_endpoint"))?;
+        let body = self.post_form(engine, &endpoint, fields, refused).await?;
+        codec::from_slice(&body).map_err(|_other| refused("its response has no id_token"))
+    }
 
+    /// Sends a form as the provider's client, and returns the response's body. `refused` converts the
+    /// provider's reason for a refusal.
+    async fn post_form(
+        &self,
+        engine: &ApiEngine,
+        endpoint: &str,
+        fields: &[(&str, &str)],
+        refused: fn(&str) -> StatusError,
+    ) -> Result<Bytes, StatusError> {
         let encode = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
         let client_id = encode(&self.options.client_id);
         let pairs = fields
@@ -166,19 +213,16 @@ impl OidcVerifier {
 
         let sent = engine.exchange(request, &self.options.ca_bundle);
         let problem = match timeout(FETCH_TIMEOUT, Box::pin(sent)).await {
-            Ok(Ok(body)) => {
-                return codec::from_slice(&body)
-                    .map_err(|_other| refused("its response has no id_token".to_owned()));
-            }
+            Ok(Ok(body)) => return Ok(body),
             Ok(Err(OutgoingError::Status(failed)))
                 if matches!(failed.status.as_u16(), 400..=403) =>
             {
-                return Err(refused(failed.to_string()));
+                return Err(refused(&failed.to_string()));
             }
             Ok(Err(error)) => error.to_string(),
             Err(_late) => "no response in time".to_owned(),
         };
-        tracing::warn!("cannot get a token from the OIDC provider: {problem}");
+        tracing::warn!(endpoint, "cannot reach the OIDC provider: {problem}");
         Err(provider_unavailable())
     }
 
