@@ -15,7 +15,7 @@
 //!
 //! 1. [`ExternalFrameworks`] enters a framework in the same order, and names the agents worth checking.
 //! 2. The round decides how much to offer. [`OfferTracker`] charges that as a draft, and publishes it as an
-//!    Offer at the end of the round.
+//!    Offer at the end of the round, unless [`OfferPacing`] delays it.
 //! 3. The framework accepts. Before that commits, [`LaunchChecker`] applies the placement rules to its
 //!    tasks, and the tracker assumes that they will start.
 //! 4. The watch shows the tasks. The charge passes to them, and the tracker deletes the offer. An offer
@@ -50,6 +50,7 @@ mod forecast;
 mod holds;
 mod launch_check;
 mod observe;
+mod offer_pacing;
 mod offers;
 mod outdated;
 mod pending_bindings;
@@ -66,6 +67,7 @@ use self::agents::AgentAvailability;
 use self::contention::AgentContention;
 use self::forecast::ForecastRecord;
 use self::holds::SoftHolds;
+use self::offer_pacing::OfferPacing;
 use self::offers::{OfferContext, OfferTracker};
 use self::round::AllocationRound;
 use crate::demand::Demands;
@@ -95,6 +97,7 @@ pub struct Allocator {
     holds: SoftHolds,
     pending_bindings: PendingBindings,
     offers: OfferTracker,
+    pacing: OfferPacing,
     externals: ExternalFrameworks,
     contention: AgentContention,
     demands: Demands,
@@ -169,6 +172,7 @@ impl Allocator {
     pub fn next_wake(&self) -> Option<UnixMillis> {
         let times = [
             self.offers.next_wake(),
+            self.pacing.next_wake(),
             self.holds.next_wake(),
             self.pending_bindings.next_wake(),
             self.externals.next_wake(),
@@ -187,6 +191,7 @@ impl Allocator {
         for agent in self.contention.expire(now) {
             self.accounts.ledger.mark_changed(&agent);
         }
+        self.dirty |= self.pacing.expire(now);
         self.dirty |= self.externals.expire(&mut self.accounts, now);
         writes
     }

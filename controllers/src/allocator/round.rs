@@ -154,6 +154,13 @@ impl<'a> AllocationRound<'a> {
         self.allocator.accounts.finish_round();
 
         let allocator = self.allocator;
+        let is_paced = |key: &ObjectKey| {
+            let framework = self.cache.frameworks.get(key);
+            framework.is_some_and(|framework| framework.is_mesos)
+                && allocator.demands.has_launched(key)
+        };
+        let offers = allocator.offers.index();
+        let due = (allocator.pacing).take_due(offers, self.created_offers, is_paced, self.now);
         let mut context = OfferContext {
             cache: self.cache,
             accounts: &mut allocator.accounts,
@@ -161,7 +168,7 @@ impl<'a> AllocationRound<'a> {
             bindings: &mut allocator.pending_bindings,
             now: self.now,
         };
-        for key in &self.created_offers {
+        for key in &due {
             self.writes.extend(allocator.offers.publish(
                 &mut context,
                 &allocator.externals,

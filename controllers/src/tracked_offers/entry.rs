@@ -66,7 +66,7 @@ pub struct TrackedOffer {
     pub conversions: Vec<Conversion>,
     /// Lifecycle state.
     pub phase: OfferState,
-    /// Whether the current round may still add resources to the offer.
+    /// Whether the offer is not published yet, so that rounds may still add resources to it.
     pub is_draft: bool,
     /// Whether the offer was made in the current leadership term.
     pub is_current_term: bool,

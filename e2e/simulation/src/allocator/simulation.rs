@@ -226,11 +226,22 @@ impl ControllerSimulation {
             while self.serve() {
                 busy = true;
             }
-            if !busy {
+            if !busy && !self.await_draft() {
                 return self.audit(&BTreeSet::new(), true);
             }
         }
         Err(ScenarioProblem::NotConverging(last.join("; then ")))
+    }
+
+    /// If an offer waits to be published, advances to the next timer and returns true.
+    fn await_draft(&mut self) -> bool {
+        let has_draft = self.core.allocator.offers().iter().any(|it| it.is_draft);
+        let Some(at) = self.wake_ms.filter(|_| has_draft) else {
+            return false;
+        };
+        self.set_clock(at);
+        self.core.handle(Event::Tick, self.now_ms);
+        true
     }
 
     /// Advances time by `ms`, and fires the timers that expire in that period.
