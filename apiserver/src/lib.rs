@@ -95,7 +95,7 @@ pub use credential_expiry::CredentialOwner;
 pub use edge::auth::oidc::OidcOptions;
 pub use edge::context::MesosAccessFn;
 pub use edge::controller_health::ControllerMonitor;
-pub use edge::explanations::{ExplanationRequest, ExplanationSource};
+pub use edge::explanations::{ExplanationRequest, ExplanationSource, WorkQuery};
 pub use edge::options::ConsoleFileFn;
 pub use edge::routes::route_patterns;
 pub use edge::snapshot_status::SnapshotSchedule;

@@ -207,6 +207,23 @@ impl ClusterConnection {
         })
     }
 
+    /// Wraps the client with which a server calls its own API.
+    #[cfg(feature = "server")]
+    pub(crate) fn in_process(client: kube::Client, namespace: &str) -> Self {
+        Self {
+            client: DebugKubeClient(client),
+            namespace: namespace.to_owned(),
+            namespace_is_fixed: true,
+            default_namespace: namespace.to_owned(),
+            server: "this process".to_owned(),
+            servers: Vec::new(),
+            origin: String::new(),
+            proxy: None,
+            cert_validity: None,
+            request_timeout: None,
+        }
+    }
+
     /// Limits the wait for the headers of every response, and for the bodies that are not streams.
     pub(crate) fn set_request_timeout(&mut self, timeout: Duration) {
         let client = self.client.0.clone();
@@ -419,7 +436,7 @@ async fn within<T, E: From<kube::Error>>(
 
 /// Converts a failure for a command that knows better than the usual hint.
 pub(crate) fn without_hint(status: &FailureStatus) -> CliError {
-    CliError::new(format!("{} ({})", status.message, status.reason))
+    CliError::new(format!("{} ({})", status.message, status.reason)).with_http_code(status.code)
 }
 
 /// Decodes a response.

@@ -14,6 +14,9 @@ mod job_script;
 
 mod work;
 
+#[cfg(feature = "server")]
+pub(crate) mod work_query;
+
 mod upload;
 
 mod history;

@@ -32,6 +32,12 @@ pub(crate) struct CliError {
     quiet: bool,
     /// Overrides the numeric value of `code`.
     status: Option<u8>,
+    /// The code of the response that it reports.
+    #[cfg_attr(
+        not(feature = "server"),
+        expect(dead_code, reason = "only a server reports it")
+    )]
+    http_code: Option<u16>,
 }
 
 impl CliError {
@@ -44,6 +50,7 @@ impl CliError {
             hint: None,
             quiet: false,
             status: None,
+            http_code: None,
         }
     }
 
@@ -72,6 +79,22 @@ impl CliError {
     pub(crate) const fn with_code(mut self, code: CliExitCode) -> Self {
         self.code = code;
         self
+    }
+
+    /// Sets the code of the response that it reports.
+    pub(crate) const fn with_http_code(mut self, code: u16) -> Self {
+        self.http_code = Some(code);
+        self
+    }
+
+    /// Returns the code with which a server reports this error.
+    #[cfg(feature = "server")]
+    pub(crate) fn http_code(&self) -> u16 {
+        self.http_code.unwrap_or(match self.code {
+            CliExitCode::Usage => 400,
+            CliExitCode::NotFound => 404,
+            CliExitCode::Failure | CliExitCode::LeftCluster | CliExitCode::Timeout => 422,
+        })
     }
 
     /// Sets the underlying cause.

@@ -1,5 +1,6 @@
 //! The interface to the crate that computes explanations, and the limits on their number.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,14 @@ const WHAT_IF_LIMITS: FairQueueLimits = FairQueueLimits {
     flow_permits: 1,
     waiting: 4,
     flow_waiting: 2,
+};
+
+/// Each request that reads all rows of an array holds 64 bytes for each of up to a million indexes.
+const ALL_ROWS_LIMITS: FairQueueLimits = FairQueueLimits {
+    permits: 2,
+    flow_permits: 1,
+    waiting: 256,
+    flow_waiting: 16,
 };
 
 /// Long enough for a cancelled `whatif` to end, when a user enters the next weight.
@@ -67,6 +76,34 @@ pub enum ExplanationRequest {
         /// The parameter `weight`, not yet parsed.
         weight: String,
     },
+    /// What the command line would show of a Task, a TaskGroup or a Job, or would write to it.
+    Work(WorkQuery),
+}
+
+/// A request for the subresource `plan`, `indexes`, `items` or `statistics`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkQuery {
+    /// The object's namespace.
+    pub namespace: String,
+    /// The plural of its kind.
+    pub resource: String,
+    /// Its name.
+    pub name: String,
+    /// The subresource.
+    pub subresource: String,
+    /// The parameter `limit`, or 0 for the default.
+    pub limit: usize,
+    /// The other parameters, not yet parsed.
+    pub params: BTreeMap<String, String>,
+}
+
+impl WorkQuery {
+    /// Whether the response may depend on every row of an array.
+    pub(crate) fn reads_all_rows(&self) -> bool {
+        self.subresource == "statistics"
+            || self.params.contains_key("reason")
+            || self.params.contains_key("host")
+    }
 }
 
 /// Computes explanations.
@@ -90,6 +127,7 @@ pub(crate) struct ExplanationRoutes {
     pub(crate) source: Arc<dyn ExplanationSource>,
     pub(crate) why: Arc<RequestLimiter>,
     pub(crate) what_if: Arc<RequestLimiter>,
+    pub(crate) all_rows: Arc<RequestLimiter>,
 }
 
 impl ExplanationRoutes {
@@ -98,6 +136,7 @@ impl ExplanationRoutes {
             source,
             why: RequestLimiter::new(WHY_LIMITS, queue_timeout),
             what_if: RequestLimiter::new(WHAT_IF_LIMITS, WHAT_IF_QUEUE_TIMEOUT),
+            all_rows: RequestLimiter::new(ALL_ROWS_LIMITS, queue_timeout),
         }
     }
 }

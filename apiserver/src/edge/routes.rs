@@ -34,6 +34,8 @@ const STOA: &str = "/apis/stoa.dev/v1";
 const STOA_NAMESPACE: &str = "/apis/stoa.dev/v1/namespaces/{namespace}";
 const AGENT: &str = "/apis/stoa.dev/v1/agents/{name}";
 const TASK: &str = "/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}";
+const TASK_GROUP: &str = "/apis/stoa.dev/v1/namespaces/{namespace}/taskgroups/{name}";
+const JOB: &str = "/apis/batch/v1/namespaces/{namespace}/jobs/{name}";
 const CORE_NAMESPACE: &str = "/api/v1/namespaces/{namespace}";
 const POD: &str = "/api/v1/namespaces/{namespace}/pods/{name}";
 const SERVICE: &str = "/api/v1/namespaces/{namespace}/services/{name}";
@@ -168,6 +170,9 @@ fn table() -> Vec<RouteGroup> {
         ]),
         with_permit(&[STOA_NAMESPACE], Access::ExecAnyTask, vec![
             ("/runhistories/{name}/archive", get(run_history::row_archive)),
+            ("/runhistories/{name}/files/browse", get(run_history::row_files)),
+            ("/runhistories/{name}/files/read", get(run_history::row_files)),
+            ("/runhistories/{name}/files/download", get(run_history::row_files)),
         ]),
         with_permit(&[STOA_NAMESPACE], Access::AcceptOffers, vec![
             ("/frameworks/{name}/scores", get(scores::handle)),
@@ -203,6 +208,14 @@ fn table() -> Vec<RouteGroup> {
         without_permit(&["/api/{version}", "/apis/{group}/{version}"], Access::Object, vec![
             ("/{resource}/{name}/why", get(explanations::handle)),
             ("/namespaces/{namespace}/{resource}/{name}/why", get(explanations::handle)),
+        ]),
+        without_permit(&[TASK, TASK_GROUP, JOB], Access::Object, vec![
+            ("/plan", get(explanations::handle)),
+        ]),
+        without_permit(&[JOB], Access::Object, vec![
+            ("/indexes", get(explanations::handle)),
+            ("/items", get(explanations::handle)),
+            ("/statistics", get(explanations::handle)),
         ]),
         // Only the core group has Namespaces to explain. In others, this is a resource named `why`.
         without_permit(&["/apis/{group}/{version}"], Access::Verb, vec![

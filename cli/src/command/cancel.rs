@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 use self::plan::CancelTarget;
 use super::work::{self, NamedWork};
+#[cfg(feature = "server")]
+use super::work_query::WritePlan;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
@@ -21,6 +23,8 @@ use crate::final_state::task_result;
 use crate::output;
 use crate::selection::{WriteOrder, run_all, write_all};
 use crate::wait::WaitTimeout;
+
+const FIELD_MANAGER: (&str, &str) = ("fieldManager", "stoa-cancel");
 
 /// Most work stops within a few of these. The interval then doubles, up to the next constant.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -76,7 +80,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 async fn request(cluster: &ClusterConnection, name: &str) -> CliResult<Option<CancelTarget>> {
     let (target, mut object) = resolve(cluster, name).await?;
     let path = work::object_path(cluster, &target.work);
-    let write_path = with_query(&path, &[("fieldManager", "stoa-cancel")]);
+    let write_path = with_query(&path, &[FIELD_MANAGER]);
     let mut conflicts = 0;
     loop {
         if target.has_succeeded(&object)?.is_some() {
@@ -105,6 +109,23 @@ async fn request(cluster: &ClusterConnection, name: &str) -> CliResult<Option<Ca
         conflicts += 1;
         object = latest;
     }
+}
+
+/// Returns the write with which `stoa cancel NAME` would start.
+#[cfg(feature = "server")]
+pub(super) async fn write_plan(cluster: &ClusterConnection, name: &str) -> CliResult<WritePlan> {
+    let (target, object) = resolve(cluster, name).await?;
+    if target.has_succeeded(&object)?.is_some() {
+        return Err(CliError::new(format!("{target} has already ended")));
+    }
+    let (content_type, patch) = target.patch(&object)?;
+    Ok(WritePlan {
+        effects: vec![format!("{target} is cancelled")],
+        method: "PATCH",
+        path: with_query(&work::object_path(cluster, &target.work), &[FIELD_MANAGER]),
+        content_type,
+        body: patch.to_string(),
+    })
 }
 
 async fn resolve(cluster: &ClusterConnection, text: &str) -> CliResult<(CancelTarget, Value)> {

@@ -101,6 +101,23 @@ pub(super) async fn read_runs(
     tasks: &[Task],
     filter: RowFilter<'_>,
 ) -> CliResult<RunSet> {
+    let runs = read_remaining_runs(cluster, head, tasks, filter).await?;
+    if runs.has_deleted_rows {
+        let name = head.name_any();
+        output::warn(&[format!(
+            "some rows of runhistory/{name} have been deleted, so their runs are missing"
+        )]);
+    }
+    Ok(runs)
+}
+
+/// Like [`read_runs`], but prints no warning about deleted rows.
+pub(super) async fn read_remaining_runs(
+    cluster: &ClusterConnection,
+    head: &RunHistory,
+    tasks: &[Task],
+    filter: RowFilter<'_>,
+) -> CliResult<RunSet> {
     let mut runs = RunSet::new(head.name_any());
     runs.items.clone_from(&head.spec.items);
     runs.keeps_messages = filter
@@ -112,11 +129,10 @@ pub(super) async fn read_runs(
         (number, chunk)
     });
     let mut chunks = Box::pin(requests.buffered(CHUNK_REQUESTS_MAX));
-    let mut has_deleted_chunks = false;
     while let Some((number, chunk)) = chunks.next().await {
         // A user may delete a chunk, or the head of an array that then goes on with a new one.
         if chunk.as_ref().is_err_and(ApiRequestError::is_not_found) {
-            has_deleted_chunks = true;
+            runs.has_deleted_rows = true;
             continue;
         }
         let chunk = chunk.map_err(|error| {
@@ -125,12 +141,6 @@ pub(super) async fn read_runs(
                 .with_cause(cluster.to_cli_error(error).text())
         })?;
         runs.add_table(&chunk.spec.runs, RowPlace::Chunk(number), filter.indexes);
-    }
-    if has_deleted_chunks {
-        let name = head.name_any();
-        output::warn(&[format!(
-            "some rows of runhistory/{name} have been deleted, so their runs are missing"
-        )]);
     }
 
     runs.add_table(&head.spec.runs, RowPlace::Head, filter.indexes);
@@ -148,18 +158,30 @@ pub(super) async fn open(
     origin: &RunOrigin,
     route: &str,
 ) -> Result<Response<Body>, ApiRequestError> {
+    let (history, params) = locate(cluster, origin);
+    let params = Vec::from_iter(params.iter().map(|(key, value)| (*key, value.as_str())));
+    let path = format!("{history}/{}", with_query(route, &params));
+    Box::pin(cluster.open(CliRequest::get(path).accept("*/*"))).await
+}
+
+/// Returns the path of the history through which a source is read, and the parameters that select it.
+pub(super) fn locate(
+    cluster: &ClusterConnection,
+    origin: &RunOrigin,
+) -> (String, Vec<(&'static str, String)>) {
     let source = &origin.source;
-    let attempt = source.attempt.to_string();
-    let mut route = with_query(route, &[("uid", &source.uid), ("attempt", &attempt)]);
+    let mut params = vec![
+        ("uid", source.uid.clone()),
+        ("attempt", source.attempt.to_string()),
+    ];
     // Given the head, the server also finds a row that has moved on since it was read.
     let mut name = origin.head.clone();
     match origin.place {
         RowPlace::Chunk(number) => name = format!("{name}.{number}"),
         RowPlace::Head => {}
-        RowPlace::Pilot => route = with_query(&route, &[("task", &source.task)]),
+        RowPlace::Pilot => params.push(("task", source.task.clone())),
     }
-    let path = format!("{}/{route}", object_path(cluster, &name));
-    Box::pin(cluster.open(CliRequest::get(path).accept("*/*"))).await
+    (object_path(cluster, &name), params)
 }
 
 fn collection_path(cluster: &ClusterConnection) -> String {

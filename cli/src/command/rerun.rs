@@ -4,6 +4,7 @@
 mod array;
 mod changes;
 mod later_steps;
+mod steps;
 mod submission;
 
 use k8s_openapi::api::batch::v1::Job;
@@ -15,19 +16,19 @@ use stoa_manifests::kinds::{Task, TaskGroup};
 use stoa_manifests::workload::{RERUN_ANNOTATION, is_array};
 
 use self::changes::{RerunChanges, RerunFlags};
+use self::steps::RerunStep;
 use self::submission::SubmissionChanges;
 use super::run::{SentFiles, check_template, is_interactive, set_submission};
 use super::work;
-use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
+#[cfg(feature = "server")]
+use super::work_query::WritePlan;
+use crate::cluster::{ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::final_state::{FinalResult, StatusFinality, finality};
 use crate::header::ObjectIdentity;
 use crate::selection::{WriteOrder, read_all, write_all};
 use crate::{ambient, output};
-
-const FIELD_MANAGER: (&str, &str) = ("fieldManager", "stoa-run");
 
 /// Flags of `rerun`.
 #[derive(Debug, clap::Args)]
@@ -88,6 +89,24 @@ async fn independent_work(cluster: &ClusterConnection, text: &str) -> CliResult<
 }
 
 async fn rerun(cluster: &ClusterConnection, text: &str, changes: &RerunChanges) -> CliResult {
+    let steps = Box::pin(plan(cluster, text, changes)).await?;
+    Box::pin(steps::write(cluster, &steps)).await?;
+    steps::report(cluster, &steps).await
+}
+
+/// Returns the write that `stoa rerun NAME` would send.
+#[cfg(feature = "server")]
+pub(super) async fn write_plan(cluster: &ClusterConnection, text: &str) -> CliResult<WritePlan> {
+    let changes = RerunChanges::new(RerunFlags::default(), ambient::now())?;
+    let steps = Box::pin(plan(cluster, text, &changes)).await?;
+    Ok(steps::write_plan(cluster, &steps).await)
+}
+
+async fn plan(
+    cluster: &ClusterConnection,
+    text: &str,
+    changes: &RerunChanges,
+) -> CliResult<Vec<RerunStep>> {
     let (name, named) = work::split_indexes(text)?;
     let (work, object) = work::find(cluster, name).await?;
     if work.kind == WorkKind::Task {
@@ -104,7 +123,7 @@ async fn rerun(cluster: &ClusterConnection, text: &str, changes: &RerunChanges) 
     if work.kind == WorkKind::Job {
         let job: Job = decode(&object)?;
         if is_array(&job) {
-            return Box::pin(array::rerun(cluster, &job, named.as_ref(), changes)).await;
+            return Box::pin(array::plan(cluster, &job, named.as_ref(), changes)).await;
         }
     }
     if named.is_some() {
@@ -125,14 +144,15 @@ async fn rerun(cluster: &ClusterConnection, text: &str, changes: &RerunChanges) 
     if work.kind == WorkKind::Job && changes.has_any() {
         check_template(cluster, &patch["spec"]["template"]).await?;
     }
-    send_patch(cluster, &work, &patch).await?;
 
     let which = indexes.map(|list| format!(": indexes {list}"));
-    output::line(&format!("{work} runs again{}", which.unwrap_or_default()))?;
-    if has_succeeded {
-        Box::pin(later_steps::note_outdated(cluster, &[(work, None)])).await;
-    }
-    Ok(())
+    Ok(vec![RerunStep {
+        summary: format!("runs again{}", which.unwrap_or_default()),
+        resumed: 0,
+        redone: has_succeeded.then(|| (work.clone(), None)),
+        work,
+        patch,
+    }])
 }
 
 async fn submission_changes<'a>(
@@ -145,12 +165,6 @@ async fn submission_changes<'a>(
         of_submission.variables = Some(submission::seal_variables(cluster, export, object).await?);
     }
     Ok(of_submission)
-}
-
-async fn send_patch(cluster: &ClusterConnection, work: &WorkRef, patch: &Value) -> CliResult {
-    let path = with_query(&work::object_path(cluster, work), &[FIELD_MANAGER]);
-    let request = CliRequest::patch(path, MERGE_PATCH, patch);
-    cluster.write(request).await.map(drop)
 }
 
 fn failed_indexes(object: &Value) -> Option<&str> {

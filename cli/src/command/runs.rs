@@ -1,5 +1,7 @@
 //! `stoa runs`: one table with each run's user, times, request, usage, result, host and item.
 
+#[cfg(feature = "server")]
+pub(super) mod array_view;
 mod columns;
 mod filter;
 mod job_rows;

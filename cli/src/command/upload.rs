@@ -2,6 +2,8 @@
 
 pub(super) mod send;
 
+use std::ops::ControlFlow;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use stoa_client::edge::exchange;
@@ -46,6 +48,24 @@ pub(super) fn items_of(job: &Job) -> Option<String> {
 
 /// Reads the items of an Upload in the connection's namespace.
 pub(super) async fn read_items(cluster: &ClusterConnection, name: &str) -> CliResult<ItemList> {
+    let mut bytes = Vec::new();
+    read_chunks(cluster, name, |chunk| {
+        bytes.extend_from_slice(chunk);
+        ControlFlow::Continue(())
+    })
+    .await?;
+    let text = String::from_utf8(bytes).map_err(|error| {
+        CliError::new(format!("upload/{name} holds no items")).with_cause(error.utf8_error())
+    })?;
+    Ok(ItemList::new(text))
+}
+
+/// Passes the chunks of an Upload to `visit` in order, until it breaks.
+pub(super) async fn read_chunks(
+    cluster: &ClusterConnection,
+    name: &str,
+    mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
+) -> CliResult {
     let namespace = path_segment(&cluster.namespace).to_string();
     let request = CliRequest::get(Upload::path(&namespace, name));
     let upload: Upload = decode(&cluster.fetch(request).await?)?;
@@ -56,15 +76,13 @@ pub(super) async fn read_items(cluster: &ClusterConnection, name: &str) -> CliRe
     });
     let mut chunks = reads.buffered(CHUNKS_IN_FLIGHT);
 
-    let mut bytes = Vec::new();
     let to_cli_error = |error| cluster.to_cli_error(error);
     while let Some(chunk) = chunks.try_next().await.map_err(to_cli_error)? {
-        bytes.extend_from_slice(&chunk);
+        if visit(&chunk).is_break() {
+            break;
+        }
     }
-    let text = String::from_utf8(bytes).map_err(|error| {
-        CliError::new(format!("upload/{name} holds no items")).with_cause(error.utf8_error())
-    })?;
-    Ok(ItemList::new(text))
+    Ok(())
 }
 
 #[cfg(test)]

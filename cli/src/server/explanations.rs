@@ -1,5 +1,5 @@
-//! Computes `why`, `whatif`, `problems` and `queue` for the API server, which links neither the crate
-//! `why` nor the controllers.
+//! Computes `why`, `whatif`, `problems`, `queue` and the subresources of work for the API server, which
+//! links neither the crate `why` nor the controllers.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::serving_order::serving_order;
 use crate::ambient;
+use crate::command::work_query;
 
 /// Maximum number of objects in a `whatif`.
 const OBJECTS_MAX: usize = 20_000;
@@ -91,6 +92,9 @@ impl ExplanationSource for ServerExplanations {
                     let listing =
                         stoa_why::list_queue(&client, &server, &query, &order, ambient::now());
                     Ok(json!(Box::pin(listing).await.map_err(to_status)?))
+                }
+                ExplanationRequest::Work(query) => {
+                    Box::pin(work_query::respond(client, &query)).await
                 }
                 ExplanationRequest::WhatIf { pool, weight } => {
                     let change = WeightChange::new(&pool, &weight);

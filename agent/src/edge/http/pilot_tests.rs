@@ -171,7 +171,7 @@ async fn invalid_requests_and_other_namespaces_are_refused() {
         ("log?indexes=1&namespace=other", StatusCode::NOT_FOUND),
         ("log?namespace=", StatusCode::NOT_FOUND),
         ("files/archive?path=/&index=1", StatusCode::BAD_REQUEST),
-        ("files/browse?path=/&index=1&run=0", StatusCode::BAD_REQUEST),
+        ("files/browse?path=/&index=1", StatusCode::BAD_REQUEST),
         (
             "files/archive?path=/&namespace=other",
             StatusCode::NOT_FOUND,

@@ -23,12 +23,12 @@ pub(super) struct SandboxQuery {
 }
 
 impl SandboxQuery {
-    fn index_run(&self, is_archive: bool) -> Result<Option<IndexRunId>, (StatusCode, String)> {
+    fn index_run(&self) -> Result<Option<IndexRunId>, (StatusCode, String)> {
         match (self.index, self.run) {
             (None, None) => Ok(None),
-            (Some(index), Some(run)) if is_archive => Ok(Some(IndexRunId { index, run })),
-            (Some(_), _) | (_, Some(_)) => {
-                let message = "`index` and `run` must be given together, and only for an archive";
+            (Some(index), Some(run)) => Ok(Some(IndexRunId { index, run })),
+            (Some(_), None) | (None, Some(_)) => {
+                let message = "`index` and `run` must be given together";
                 Err((StatusCode::BAD_REQUEST, message.to_owned()))
             }
         }
@@ -53,10 +53,14 @@ pub(super) async fn handle(
     let dir = state.data_dir.run(&id);
     check_namespace(&dir, query.namespace.as_deref())?;
     let mut sandbox = state.data_dir.sandbox(&id);
-    if let Some(run) = query.index_run(is_archive)? {
+    if let Some(run) = query.index_run()? {
         match index_files::locate(dir.clone(), sandbox, run).await? {
             Some(files) => sandbox = files,
-            None => return sandbox_archive::empty(dir.path(), uri.query()),
+            None if is_archive => return sandbox_archive::empty(dir.path(), uri.query()),
+            None => {
+                let message = "this run has left no files";
+                return Err((StatusCode::NOT_FOUND, message.to_owned()));
+            }
         }
     }
     if !sandbox.exists() {

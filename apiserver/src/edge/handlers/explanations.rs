@@ -1,6 +1,6 @@
-//! The subresources `why` of every object and `whatif` of a pool, the list of `problems` and the
-//! `queue`. Another crate computes them through a client that acts as the caller, so they show nothing
-//! that the caller may not read. Only the queue's timelines add anonymous amounts of other work.
+//! The subresources `why` of every object, `whatif` of a pool and those of a [`WorkQuery`], the list of
+//! `problems` and the `queue`. Another crate computes them through a client that acts as the caller, so they
+//! show nothing that the caller may not read. Only the queue's timelines add anonymous amounts of other work.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use stoa_objects::status::StatusError;
 use stoa_objects::user::User;
 
 use crate::edge::context::ApiContext;
-use crate::edge::explanations::{ExplanationRequest, ExplanationRoutes};
+use crate::edge::explanations::{ExplanationRequest, ExplanationRoutes, WorkQuery};
 use crate::edge::extract::{ApiState, RequestInfo};
 use crate::edge::problem_counts::ProblemCount;
 use crate::edge::transport::in_process_client::{ApiService, InProcessClient};
@@ -25,9 +25,9 @@ use crate::flow_control::flow_name;
 /// Time limit for an explanation, from when it has its permit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The reads of a list of problems that count towards its user's rate limit. It reads every kind, so
-/// all of them would exceed a modest burst. With none, a throttle would hardly slow its caller.
-const PROBLEMS_LIMITED_READS: u64 = 10;
+/// The reads that count towards the user's rate limit, of a request that reads every kind or many chunks
+/// of rows. All of them would exceed a modest burst. With none, a throttle would hardly slow its caller.
+const LIMITED_READS: u64 = 10;
 
 /// Handles a request that was authorised as one for the object itself.
 pub(crate) async fn handle(
@@ -38,10 +38,13 @@ pub(crate) async fn handle(
     let routes = context.explanations.as_ref();
     let routes = routes.ok_or_else(StatusError::no_such_resource)?;
     let request = parse(&context, &info, &uri)?;
-    let (limiter, advice) = match request {
-        ExplanationRequest::Why { .. } | ExplanationRequest::ProblemCounts => {
-            (&routes.why, "try again")
+    let (limiter, advice) = match &request {
+        ExplanationRequest::Work(query) if query.reads_all_rows() => {
+            (&routes.all_rows, "use `stoa runs` instead")
         }
+        ExplanationRequest::Why { .. }
+        | ExplanationRequest::ProblemCounts
+        | ExplanationRequest::Work(_) => (&routes.why, "try again"),
         ExplanationRequest::Problems { .. } | ExplanationRequest::Queue { .. } => {
             (&routes.why, "choose one namespace")
         }
@@ -52,8 +55,11 @@ pub(crate) async fn handle(
     };
     let permit = limiter.acquire(flow_name(&info.user)).await?;
     let api = api(&context)?;
-    let client = if matches!(request, ExplanationRequest::Problems { .. }) {
-        InProcessClient::exempt_after(api, info.user, PROBLEMS_LIMITED_READS)
+    let client = if matches!(
+        request,
+        ExplanationRequest::Problems { .. } | ExplanationRequest::Work(_)
+    ) {
+        InProcessClient::exempt_after(api, info.user, LIMITED_READS)
     } else {
         InProcessClient::client(api, info.user)
     };
@@ -148,6 +154,12 @@ fn parse(
     if path.name.is_none() && path.resource == "queue" {
         return parse_queue(&info.params);
     }
+    if matches!(
+        info.subresource(),
+        "plan" | "indexes" | "items" | "statistics"
+    ) {
+        return Ok(ExplanationRequest::Work(work_query(info)));
+    }
     let mut params = info.params.clone();
     let others = std::mem::take(&mut params.others);
     let is_plain = params == Params::default();
@@ -184,6 +196,18 @@ fn parse(
         path: own.unwrap_or_default().0.to_owned(),
         singular: resource.map(|resource| resource.singular.clone()),
     })
+}
+
+fn work_query(info: &RequestInfo) -> WorkQuery {
+    let params = info.params.others.iter();
+    WorkQuery {
+        namespace: info.path.namespace.clone().unwrap_or_default(),
+        resource: info.path.resource.clone(),
+        name: info.path.name.clone().unwrap_or_default(),
+        subresource: info.subresource().to_owned(),
+        limit: usize::try_from(info.params.limit).unwrap_or(usize::MAX),
+        params: params.cloned().collect(),
+    }
 }
 
 fn parse_queue(params: &Params) -> Result<ExplanationRequest, StatusError> {

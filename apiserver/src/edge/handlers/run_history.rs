@@ -1,4 +1,4 @@
-//! `runhistories/NAME/log` and `runhistories/NAME/archive`: proxies the log and the files of a row to
+//! `log`, `archive` and `files/PAGE` of a RunHistory: proxies the log and the files of a row to
 //! the agent that keeps them.
 //!
 //! The parameters `uid` and `attempt` select the row's source. The agent's name and the users who may
@@ -63,6 +63,16 @@ pub(crate) async fn row_archive(
     response.map_err(|failure| found.explain(failure))
 }
 
+/// Serves `files/browse`, `files/read` and `files/download` of a row, like those of a task.
+pub(crate) async fn row_files(
+    State(context): ApiState,
+    info: RequestInfo,
+) -> Result<Response, StatusError> {
+    let found = find_source(&context, &info).await?;
+    let response = files(&context, info, &found.source).await;
+    response.map_err(|failure| found.explain(failure))
+}
+
 async fn find_source(context: &ApiContext, info: &RequestInfo) -> Result<FoundSource, StatusError> {
     let selector = SourceSelector::new(&info.path, &info.params)?;
     let view = context.engine.view(ReadRevision::Latest).await?;
@@ -112,7 +122,7 @@ async fn archive(
 ) -> Result<Response, StatusError> {
     let file = sandbox_files::requested_path(&info.params);
     let pods = std::slice::from_ref(&source.task);
-    admit_archive(context, &info, &file, &source.private_to, pods).await?;
+    admit_files(context, &info, "archive", &file, &source.private_to, pods).await?;
 
     let mut query = agent_proxy::passed_query(&["index", "run"], &info.params)?;
     query += &format!("&path={}", sandbox_files::percent_encode(&file));
@@ -120,10 +130,31 @@ async fn archive(
     sandbox_files::relay(context, info, &source.task, &file, response).await
 }
 
+async fn files(
+    context: &ApiContext,
+    info: RequestInfo,
+    source: &RunSource,
+) -> Result<Response, StatusError> {
+    let page = info.subresource().trim_start_matches("files/");
+    let file = sandbox_files::requested_path(&info.params);
+    let mut of_page = info.params.clone();
+    of_page
+        .others
+        .retain(|(key, _)| !matches!(key.as_str(), "uid" | "task" | "index" | "run"));
+    let mut query = agent_proxy::passed_query(&["index", "run"], &info.params)?;
+    query += &format!("&{}", sandbox_files::agent_query(page, &file, &of_page)?);
+
+    let pods = std::slice::from_ref(&source.task);
+    admit_files(context, &info, page, &file, &source.private_to, pods).await?;
+    let response = call_agent(context, &info, source, info.subresource(), &query).await?;
+    sandbox_files::relay(context, info, &source.task, &file, response).await
+}
+
 /// Refuses the files of runs that are private to other users, or that admission denies for one of the Pods.
-async fn admit_archive(
+async fn admit_files(
     context: &ApiContext,
     info: &RequestInfo,
+    page: &str,
     file: &str,
     private_to: &[String],
     pods: &[String],
@@ -135,7 +166,7 @@ async fn admit_archive(
         private_to.iter().map(|user| (relation, user.as_str())),
     )?;
     for pod in pods {
-        let options = sandbox_files::exec_options("archive", file);
+        let options = sandbox_files::exec_options(page, file);
         exec::admit_for_pod(context, info, pod, ("exec", options)).await?;
     }
     Ok(())

@@ -111,7 +111,7 @@ pub(super) fn percent_encode(text: &str) -> String {
 }
 
 /// Encodes the query again, so that the agent reads the path that was admitted.
-fn agent_query(page: &str, file: &str, params: &Params) -> Result<String, StatusError> {
+pub(super) fn agent_query(page: &str, file: &str, params: &Params) -> Result<String, StatusError> {
     let mut query = format!("limit={ENTRIES_MAX}&path={}", percent_encode(file));
     for (key, value) in &params.others {
         match key.as_str() {

@@ -14,6 +14,8 @@ pub(in crate::command) struct RunSet {
     head: String,
     /// The name of the Upload with the items of the indexes.
     pub(in crate::command) items: Option<String>,
+    /// Whether a chunk that was to be read is gone.
+    pub(in crate::command) has_deleted_rows: bool,
     origins: Vec<RunOrigin>,
     /// The positions in `origins` of the attempts of each task.
     origins_by_uid: BTreeMap<String, Vec<u32>>,
@@ -200,11 +202,14 @@ impl RunSet {
 
     /// Keeps the runs that have a log and files.
     pub(in crate::command) fn retain_started(&mut self) {
-        let origins = &self.origins;
-        self.runs.retain(|run| {
-            let source = &origins[run.origin as usize].source;
-            run.measures[0] != UNKNOWN && !source.uid.is_empty()
-        });
+        let mut runs = std::mem::take(&mut self.runs);
+        runs.retain(|run| self.has_started(run));
+        self.runs = runs;
+    }
+
+    /// Whether a run has a log and files.
+    pub(in crate::command) fn has_started(&self, run: &StoredRun) -> bool {
+        run.measures[0] != UNKNOWN && !self.origin(run).source.uid.is_empty()
     }
 
     pub(in crate::command) fn head_name(&self) -> &str {

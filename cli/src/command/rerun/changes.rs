@@ -23,7 +23,7 @@ const RERUN_VARIABLE: &str = "STOA_RERUN";
 const MEM_PREFIX: &str = "SLURM_MEM_PER_";
 
 /// The remedies for the usual failures: a bug, and too little time, CPU, memory or disk space.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(super) struct RerunFlags {
     /// Replace the copy of the script that `stoa run --script` has made
     #[arg(long, value_name = "FILE")]

@@ -13,7 +13,6 @@ use stoa_manifests::workload::{IndexParent, IndexSet, JobCancellation};
 use crate::cluster::ClusterConnection;
 use crate::command::work;
 use crate::exit::CliResult;
-use crate::output;
 
 /// A note names so many steps.
 const NAMED_MAX: usize = 8;
@@ -61,26 +60,30 @@ pub(super) fn wanted_indexes(job: &Job, indexes: &IndexSet) -> IndexSet {
     own.without(&cancelled.without(&work::succeeded_indexes(job)))
 }
 
-/// Names the steps with `--after` that have started with a result that is now redone.
-pub(super) async fn note_outdated(cluster: &ClusterConnection, redone: &[RedoneWork]) {
+/// Returns a note that names the steps with `--after` that have started with a result that is now redone.
+pub(super) async fn outdated_note(
+    cluster: &ClusterConnection,
+    redone: &[RedoneWork],
+) -> Option<String> {
+    if redone.is_empty() {
+        return None;
+    }
     let mut names = match outdated(cluster, redone).await {
-        Ok(names) if names.is_empty() => return,
+        Ok(names) if names.is_empty() => return None,
         Ok(names) => names,
         Err(error) => {
             let cause = error.text();
-            return output::note(&format!(
-                "later steps may have used the old result: {cause}"
-            ));
+            return Some(format!("later steps may have used the old result: {cause}"));
         }
     };
     if names.len() > NAMED_MAX {
         let more = names.split_off(NAMED_MAX).len();
         names.push(format!("{more} more"));
     }
-    output::note(&format!(
+    Some(format!(
         "these steps have used the old result, and run again only if you rerun them: {}",
         names.join(", ")
-    ));
+    ))
 }
 
 async fn outdated(cluster: &ClusterConnection, redone: &[RedoneWork]) -> CliResult<Vec<String>> {

@@ -152,16 +152,21 @@ fn waiting_cause(job: &Job, pilots: &[Task]) -> Option<String> {
 
 /// Returns a row for each state of an array's indexes, from its status.
 pub(super) fn summary(job: &Job) -> Vec<RunRow> {
-    let failed = failed_indexes(job);
-    let cancelled = failed.count_shared(&JobCancellation::indexes(&job.metadata, i32::MAX));
     let active = job.status.as_ref().and_then(|status| status.active);
-    let counts = [
-        (TaskState::Running, active.unwrap_or(0)),
-        (TaskState::Finished, succeeded_indexes(job).count()),
-        (TaskState::Failed, failed.count() - cancelled),
-        (TaskState::Killed, cancelled),
-    ];
-    count_rows(&job.name_any(), counts.into())
+    let mut counts = BTreeMap::from([(TaskState::Running, active.unwrap_or(0))]);
+    counts.extend(ended_indexes(job).map(|(state, indexes)| (state, indexes.count())));
+    count_rows(&job.name_any(), counts)
+}
+
+/// Returns the indexes that have ended by an array's status: the finished, the failed and the killed.
+pub(super) fn ended_indexes(job: &Job) -> [(TaskState, IndexSet); 3] {
+    let failed = failed_indexes(job);
+    let cancelled = JobCancellation::indexes(&job.metadata, i32::MAX);
+    [
+        (TaskState::Finished, succeeded_indexes(job)),
+        (TaskState::Failed, failed.without(&cancelled)),
+        (TaskState::Killed, failed.intersection(&cancelled)),
+    ]
 }
 
 /// Like [`summary`], for an array of which only the runs are left.

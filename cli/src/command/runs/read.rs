@@ -278,6 +278,6 @@ fn submitted_us(job: &Job) -> i64 {
     created.map_or(0, |at| at.0.as_microsecond() + 999_999)
 }
 
-fn head_name(job: &Job) -> String {
+pub(super) fn head_name(job: &Job) -> String {
     RunHistory::job_head_name(&job.name_any(), &job.uid().unwrap_or_default())
 }

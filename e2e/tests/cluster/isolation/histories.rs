@@ -26,7 +26,11 @@ pub(super) async fn check(admin: &Client, client: &IsolationClient) -> TestResul
         let sources = json!([{"task": "x", "uid": uid, "agent": task["spec"]["agent"]}]);
         create(admin, &histories, &history(namespace, sources.clone())).await?;
 
-        for page in ["log?", "archive?path=stdout&"] {
+        for page in [
+            "log?",
+            "archive?path=stdout&",
+            "files/download?path=stdout&",
+        ] {
             // The history `x` does not name the task, and the task is no pilot.
             for (name, expected) in [(namespace, expected), ("x", 404)] {
                 let path = format!("{histories}/{name}/{page}uid={uid}&attempt=0&task=x");

@@ -65,7 +65,7 @@ pub(super) async fn handle(
         // Pilots are no way around the webhooks for Pods either.
         pods.extend(info.path.name.clone());
     }
-    super::admit_archive(context, &info, &file, &private_to, &pods).await?;
+    super::admit_files(context, &info, "archive", &file, &private_to, &pods).await?;
 
     let mut archive = ArrayArchive {
         context: Arc::clone(context),
