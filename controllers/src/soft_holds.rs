@@ -14,5 +14,5 @@ mod starvation;
 pub(crate) use daemons::{DaemonHolds, daemon_requests};
 pub(crate) use earliest_fit::{EarliestFitInput, can_ever_fit};
 pub(crate) use guarantees::GuaranteeHolds;
-pub(crate) use runs::{ExpectedRun, ExpectedRuns, LATE_END, StartEstimate};
+pub(crate) use runs::{ExpectedRun, ExpectedRuns, StartEstimate};
 pub(crate) use starvation::{StarvationHolds, StarvedUnit};

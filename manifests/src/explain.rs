@@ -9,6 +9,11 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 pub use self::cause::Cause;
+use crate::duration::Span;
+
+/// How long after its `expectedDuration` a task is still taken to be about to end. Without it, a task
+/// that is a second late would open a hold to long tasks, and make the next start unknown.
+pub const LATE_END: Span = Span::from_mins(1);
 
 /// Why a task is pending.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

@@ -80,8 +80,8 @@ use kube::CustomResourceExt;
 
 pub use ability::{Ability, AbilitySet};
 pub use agent::{
-    Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, HostDescription, Maintenance,
-    OUT_OF_SERVICE_TAINT, Reserved,
+    Afterwards, Agent, AgentAvailability, AgentPhase, AgentSpec, AgentStatus, Drain,
+    HostDescription, Maintenance, OUT_OF_SERVICE_TAINT, Reserved,
 };
 pub use agent_group::AgentGroup;
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};

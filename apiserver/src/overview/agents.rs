@@ -4,10 +4,9 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
 use stoa_manifests::condition::Condition;
-use stoa_manifests::kinds::AgentPhase;
+use stoa_manifests::kinds::{AgentAvailability, AgentPhase, Drain};
 use stoa_manifests::resources::{ResourceList, Resources};
 use stoa_objects::{keys, object};
 use stoa_store::KvItem;
@@ -51,7 +50,7 @@ struct TileAgent {
 #[serde(default)]
 struct TileAgentSpec {
     unschedulable: bool,
-    drain: Option<IgnoredAny>,
+    drain: Option<Drain>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -105,15 +104,15 @@ impl ObjectIndex for AgentIndex {
 }
 
 fn state(TileAgent { spec, status }: &TileAgent) -> Cow<'static, str> {
+    let drain = spec.drain.as_ref();
+    let availability =
+        AgentAvailability::new(status.phase, spec.unschedulable, drain, &status.conditions);
+    if availability != AgentAvailability::Ready {
+        return format!("{availability:?}").into();
+    }
     let problem =
         stoa_health::conditions::problems("Agent", &status.conditions, jiff::Timestamp::MAX).next();
-    match status.phase {
-        AgentPhase::Unreachable => "Unreachable".into(),
-        AgentPhase::Registering => "Registering".into(),
-        AgentPhase::Ready if spec.drain.is_some() => "Draining".into(),
-        AgentPhase::Ready if spec.unschedulable => "Cordoned".into(),
-        AgentPhase::Ready => problem.map_or("Ready".into(), |(_, health)| health.reason.into()),
-    }
+    problem.map_or("Ready".into(), |(_, health)| health.reason.into())
 }
 
 impl AgentChanges {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use stoa_manifests::entitlement::{WeightedPool, entitlements};
+use stoa_manifests::entitlement::{limit_share, pool_entitlements};
 use stoa_manifests::kinds::ResourcePool;
 use stoa_manifests::resources::{Milli, Ratio, ResourceList, Resources};
 use stoa_objects::object;
@@ -13,18 +13,21 @@ use crate::object_index::ObjectIndex;
 
 /// All pools.
 #[derive(Debug, Default)]
-pub(crate) struct PoolIndex(BTreeMap<Box<[u8]>, PoolShare>);
+pub(crate) struct PoolIndex(BTreeMap<Box<[u8]>, ResourcePool>);
 
 /// A pool. Shares are fractions of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct PoolShare {
     name: String,
     weight: f64,
     share: f64,
+    offered_share: f64,
     entitlement: f64,
     guarantee: f64,
     limit: Option<f64>,
     allocated: ResourceList,
+    offered: ResourceList,
     guarantees: ResourceList,
     limits: ResourceList,
     running: i64,
@@ -34,7 +37,7 @@ pub(crate) struct PoolShare {
 impl ObjectIndex for PoolIndex {
     fn set(&mut self, key: &[u8], item: Option<&KvItem>) {
         match item.and_then(|item| object::decode_as(&item.value)) {
-            Some(pool) => self.0.insert(key.into(), PoolShare::new(pool)),
+            Some(pool) => self.0.insert(key.into(), pool),
             None => self.0.remove(key),
         };
     }
@@ -47,50 +50,51 @@ impl ObjectIndex for PoolIndex {
 impl PoolIndex {
     /// The pools in a cluster with this total, each parent before its descendants.
     pub(crate) fn shares(&self, total: &Resources) -> Vec<PoolShare> {
-        let mut pools: Vec<PoolShare> = self.0.values().cloned().collect();
+        let entitlements = pool_entitlements(self.0.values(), total);
+        let share = |pool| PoolShare::new(pool, &entitlements, total);
+        let mut pools = Vec::from_iter(self.0.values().map(share));
         pools.sort_by(|a, b| a.name.split('.').cmp(b.name.split('.')));
-        let entitlements = entitlements(&Vec::from_iter(pools.iter().map(PoolShare::weighted)));
-        for (pool, entitlement) in pools.iter_mut().zip(entitlements) {
-            pool.entitlement = entitlement;
-            pool.guarantee = fractions(&pool.guarantees, total).fold(0.0, f64::max);
-            pool.limit = fractions(&pool.limits, total).reduce(f64::min);
-        }
         pools
     }
 }
 
 impl PoolShare {
-    fn new(pool: ResourcePool) -> Self {
-        let status = pool.status.unwrap_or_default();
-        let quota = pool.spec.quota.unwrap_or_default();
+    fn new(pool: &ResourcePool, entitlements: &BTreeMap<&str, f64>, total: &Resources) -> Self {
+        let name = pool.metadata.name.clone().unwrap_or_default();
+        let status = pool.status.clone().unwrap_or_default();
+        let quota = pool.spec.quota.clone().unwrap_or_default();
         let share = status.dominant_share.and_then(|text| text.parse().ok());
+        let share = share.filter(|share: &f64| share.is_finite()).unwrap_or(0.0);
         Self {
-            name: pool.metadata.name.unwrap_or_default(),
-            weight: pool
-                .spec
-                .weight_range
-                .and(status.weight)
-                .unwrap_or(pool.spec.weight),
-            share: share.filter(|share: &f64| share.is_finite()).unwrap_or(0.0),
+            weight: pool.current_weight(),
+            share,
+            offered_share: offered_share(&status.allocated, &status.offered, total).min(share),
+            entitlement: entitlements.get(&*name).copied().unwrap_or_default(),
+            guarantee: fractions(&quota.guarantees, total).fold(0.0, f64::max),
+            limit: limit_share(pool, total),
             allocated: status.allocated,
+            offered: status.offered,
             guarantees: quota.guarantees,
             limits: quota.limits,
             running: status.running,
             waiting: status.waiting,
-            ..Self::default()
-        }
-    }
-
-    fn weighted(&self) -> WeightedPool<'_> {
-        WeightedPool {
-            name: &self.name,
-            weight: self.weight,
-            tasks: self.running.saturating_add(self.waiting),
+            name,
         }
     }
 }
 
-/// The fraction of the cluster that each amount is, up to 1. A limit of 0 is a limit too.
+/// Returns the part of its share that a pool would lose without its offers.
+fn offered_share(allocated: &ResourceList, offered: &ResourceList, total: &Resources) -> f64 {
+    let share = |held: &Resources| {
+        let dominant = held.dominant_share(total);
+        dominant.map_or(0.0, |(_, share)| share.to_f64())
+    };
+    let allocated = allocated.exact().unwrap_or_default();
+    let kept = allocated.saturating_sub(&offered.exact().unwrap_or_default());
+    share(&allocated) - share(&kept)
+}
+
+/// The fraction of the cluster that each amount is, up to 1.
 fn fractions(amounts: &ResourceList, total: &Resources) -> impl Iterator<Item = f64> {
     amounts.iter().filter_map(|(name, amount)| {
         let all = total.get(stoa_manifests::resources::canonical(name));

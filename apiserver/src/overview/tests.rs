@@ -136,7 +136,7 @@ fn entitlements_are_divided_by_weight_among_pools_with_tasks() {
         ["eng.batch", 0.375, 0.0, null],
         ["eng.web", 0.1875, 0.0, null],
         ["eng-2", 0.25, 0.0, null],
-        ["idle", 0.5, 0.5, 0.0],
+        ["idle", 0.5, 0.5, 0.75],
     ]);
     assert_eq!(found, expected);
 }

@@ -102,6 +102,7 @@ fn cells(item: &QueueItem, now: Timestamp, is_wide: bool) -> [(&'static str, Str
     let start = match &item.expected_start {
         None => "unknown".to_owned(),
         Some(at) if is_wide => at.0.to_string(),
+        Some(at) if at.0 <= now => "now".to_owned(),
         Some(at) => format!("in {}", format_age(now, at.0)),
     };
     let position = item.position.map(|it| it.to_string());

@@ -292,6 +292,14 @@ fn known_events(
     let running = cache.tasks.iter().filter(|task| task.is_active());
     let ends = running.filter_map(|task| {
         let end = StartEstimate::of(task, now).known_at()?;
+        // Only starts after `now` are reported. A task that is late has not ended yet, so put its
+        // end just after `now`. Otherwise the task that waits for it would get no start.
+        let is_leaving = task.is_stopping_promptly() || task.has_overrun(now);
+        let end = if is_leaving {
+            end
+        } else {
+            end.max(now + Span::from_ms(1))
+        };
         Some((end, ForecastEvent::TaskEnds(Arc::clone(task))))
     });
     let reservations = cache.reservations.iter().flat_map(|reservation| {

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use stoa_manifests::duration::Span;
-use stoa_manifests::explain::{Explanation, PlannedRun};
+use stoa_manifests::explain::{Explanation, LATE_END, PlannedRun};
 
 use crate::allocator::{Allocator, PlannedStart, StartForecast};
 use crate::model::ObjectKey;
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::queue::SchedulingQueue;
-use crate::soft_holds::LATE_END;
 use crate::time::UnixMillis;
 use crate::txn;
 

@@ -40,6 +40,7 @@ fn fractions(shares: &Shares) -> BTreeMap<ObjectName, f64> {
         name: &node.name,
         weight: node.weight_milli() as f64 / 1_000.0,
         tasks: to_milli(node.subtree.get(CPUS)).get(),
+        limit: None,
     });
     let pools: Vec<WeightedPool<'_>> = pools.collect();
     let names = pools.iter().map(|pool| ObjectName::from(pool.name));

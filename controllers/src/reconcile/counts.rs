@@ -5,6 +5,7 @@
 
 mod guaranteed;
 mod offer_checks;
+mod offered;
 mod pool_status;
 mod task_counts;
 
@@ -17,6 +18,7 @@ use stoa_manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 
 use guaranteed::UnmetGuarantees;
 use offer_checks::OfferCheckQueue;
+use offered::OfferedSums;
 use task_counts::{TaskCountIndex, TaskCounts};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
@@ -144,6 +146,7 @@ impl Reconciler for CountsReconciler {
                 .mark(StatusTarget::Framework(framework.clone()));
         }
         let unmet = UnmetGuarantees::default();
+        let sums = OfferedSums::default();
         let mut offer_writes = LAST_OFFERS_WRITES_MAX;
         for (visited, mark) in self.work_queue.take_due(now).into_iter().enumerate() {
             if visited >= OBJECTS_MAX {
@@ -165,7 +168,7 @@ impl Reconciler for CountsReconciler {
                 }),
                 StatusTarget::Pool(name) => {
                     let pool = cache.pools.get(name);
-                    pool.and_then(|pool| self.pool_status_write(&cluster, &unmet, pool, now))
+                    pool.and_then(|pool| self.pool_status_write(&cluster, &unmet, &sums, pool, now))
                 }
             };
             if let Some(write) = write {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_manifests::duration::Span;
+use stoa_manifests::explain::LATE_END;
 use stoa_manifests::kinds::RunTime;
 use stoa_manifests::resources::Resources;
 
@@ -17,10 +18,6 @@ use crate::time::UnixMillis;
 
 /// The least that a task of unknown duration is assumed to run on.
 const UNKNOWN_MIN: Span = Span::from_mins(10);
-
-/// How long after its `expectedDuration` a task is still taken to be about to end. Without it, a task
-/// that is a second late would open a hold to long tasks.
-pub(crate) const LATE_END: Span = Span::from_mins(1);
 
 /// When a unit can start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -20,11 +20,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stoa_manifests::duration::Span;
+use stoa_manifests::explain::LATE_END;
 use stoa_manifests::kinds::Scheduler;
 use stoa_manifests::resources::Resources;
 
 use self::plan::HoldPlanner;
-use super::runs::{ExpectedRuns, LATE_END};
+use super::runs::ExpectedRuns;
 use crate::count_limits::blocking_quota;
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{Ledger, SoftHoldOwner, StarvedId};

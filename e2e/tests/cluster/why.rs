@@ -162,14 +162,19 @@ async fn check_bad_requests(client: &Client) -> TestResult<()> {
 
 /// The preview changes nothing, agrees with `stoa simulate`, and comes true.
 async fn check_what_if(cluster: &TestCluster, client: &Client) -> TestResult<()> {
-    let preview = connect::get_json(client, &format!("{POOL}/whatif?weight=9")).await?;
-    let mut pools = preview["pools"].as_array().unwrap().iter();
     let expected = json!({
         "name": "b",
-        "before": {"weight": 1.0, "share": 0.25, "fairShare": 0.25},
-        "after": {"weight": 9.0, "share": 0.75, "fairShare": 0.75},
+        "before": {"weight": 1.0, "share": 0.25, "fairShare": 0.25, "entitlement": 0.25},
+        "after": {"weight": 9.0, "share": 0.75, "fairShare": 0.75, "entitlement": 0.75},
     });
-    assert_eq!(pools.find(|pool| pool["name"] == "b"), Some(&expected));
+    // Entitlements follow the pools' statuses, which are written later than those of the tasks.
+    let preview = wait::until("the preview", TIMEOUT, async || {
+        let preview = connect::get_json(client, &format!("{POOL}/whatif?weight=9")).await?;
+        let is_expected = preview["pools"].as_array().unwrap().contains(&expected);
+        error::ensure(is_expected, || preview.to_string())?;
+        Ok(preview)
+    });
+    let preview = preview.await?;
     assert_eq!(column(&preview["started"]["tasks"], "name"), ["b-1", "b-2"]);
     assert_eq!(
         connect::get_json(client, POOL).await?["spec"]["weight"].as_f64(),

@@ -55,6 +55,7 @@ impl Health {
             | "LimitsNotEnforced"
             | "NoAllowedClients"
             | "NoNodes"
+            | "NoPool"
             | "NotReady"
             | "Pending"
             | "PodsFailed"

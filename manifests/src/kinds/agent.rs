@@ -337,6 +337,62 @@ pub enum AgentPhase {
     Unreachable,
 }
 
+/// Whether an agent accepts tasks, or else why not. The first that applies counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AgentAvailability {
+    /// As in [`AgentPhase`].
+    Unreachable,
+    /// As in [`AgentPhase`].
+    Registering,
+    /// Its drain has left no task.
+    Drained,
+    /// Its drain waits for tasks, or is about to start.
+    Draining,
+    /// It keeps its tasks, and gets no new ones.
+    Cordoned,
+    /// It accepts tasks, unless a condition or a taint prevents that.
+    #[default]
+    Ready,
+}
+
+impl AgentAvailability {
+    /// Takes the fields of an Agent that decide it.
+    #[must_use]
+    pub fn new(
+        phase: AgentPhase,
+        unschedulable: bool,
+        drain: Option<&Drain>,
+        conditions: &[Condition],
+    ) -> Self {
+        let is_done =
+            |condition: &Condition| condition.kind == DRAINED && condition.status == "True";
+        // Until the controllers start this drain, the condition is that of an earlier one.
+        let has_started = drain.is_some_and(|drain| drain.since.is_some());
+        match phase {
+            AgentPhase::Unreachable => Self::Unreachable,
+            AgentPhase::Registering => Self::Registering,
+            AgentPhase::Ready if has_started && conditions.iter().any(is_done) => Self::Drained,
+            AgentPhase::Ready if drain.is_some() => Self::Draining,
+            AgentPhase::Ready if unschedulable => Self::Cordoned,
+            AgentPhase::Ready => Self::Ready,
+        }
+    }
+
+    /// Returns that of an Agent.
+    #[must_use]
+    pub fn of(agent: &Agent) -> Self {
+        let spec = &agent.spec;
+        agent.status.as_ref().map_or(Self::Registering, |status| {
+            Self::new(
+                status.phase,
+                spec.unschedulable,
+                spec.drain.as_ref(),
+                &status.conditions,
+            )
+        })
+    }
+}
+
 /// The observed state of an agent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -138,6 +138,17 @@ pub struct ResourcePoolSpec {
     pub namespaces: Vec<String>,
 }
 
+impl ResourcePool {
+    /// Returns the weight that applies now. With a `weightRange`, it follows the pool's past usage,
+    /// and the status has the current value.
+    #[must_use]
+    pub fn current_weight(&self) -> f64 {
+        let adjusted = self.status.as_ref().and_then(|status| status.weight);
+        let adjusted = self.spec.weight_range.and(adjusted);
+        adjusted.unwrap_or(self.spec.weight)
+    }
+}
+
 impl ResourcePoolSpec {
     /// Returns the spec of a pool that sets no field. The pool `default` honours priorities, because
     /// the users of Kubernetes expect a PriorityClass to work without further settings.
@@ -246,6 +257,9 @@ pub struct ResourcePoolStatus {
     /// Resources used or offered in the pool and its children.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub allocated: ResourceList,
+    /// The part of `allocated` that is in outstanding offers.
+    #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
+    pub offered: ResourceList,
     /// The pool's dominant share (DRF): the largest fraction of any cluster resource that it holds,
     /// e.g. `0.250`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::{Client, ResourceExt};
 use serde::Deserialize;
 use stoa_manifests::kinds::{
-    API_VERSION, Agent, Framework, Reservation, ResourcePool, Task, TaskSpec, TaskStatus,
+    API_VERSION, Agent, Framework, Offer, Reservation, ResourcePool, Task, TaskSpec, TaskStatus,
 };
 use stoa_manifests::resources::Resources;
 
@@ -147,6 +147,8 @@ async fn add_unlisted(
         }
     }
 
+    let add = |offer: Offer| timeline.add_offer(&offer);
+    read::for_each(server, &read::stoa_collection(None, "offers"), add).await?;
     if !lister.has_listed_all("reservations") {
         let add = |reservation: Reservation| timeline.add_other_reservation(&reservation);
         read::for_each(server, &read::stoa_collection(None, "reservations"), add).await?;

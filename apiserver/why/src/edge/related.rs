@@ -167,6 +167,11 @@ impl<'a> RelatedObjects<'a> {
         let total = self.total_resources().await;
         findings.extend(pool::past_usage_line(resource_pool, &total));
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
+            findings.extend(pool::entitlement_line(
+                pool::name(resource_pool),
+                &all,
+                &total,
+            ));
             findings.extend(pool::siblings_ahead(resource_pool, &all, &total));
         }
         findings
@@ -206,7 +211,8 @@ impl<'a> RelatedObjects<'a> {
         findings.extend(pools.iter().map(pool::usage_line));
 
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
-            findings.extend(pool::entitlement_line(&framework.spec.pool, &all));
+            let total = self.total_resources().await;
+            findings.extend(pool::entitlement_line(&framework.spec.pool, &all, &total));
         }
         findings
     }
@@ -232,7 +238,7 @@ impl<'a> RelatedObjects<'a> {
             let prefix = format!("framework {}/", namespace.unwrap_or_default());
             WhyReference::new(&prefix, "frameworks", namespace, &task.spec.framework)
         }));
-        agent::describe(agent, &tasks, &reservations)
+        agent::describe(agent, &tasks, &reservations, self.now)
     }
 
     /// Returns the framework's primary pool and its ancestors.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use stoa_manifests::kinds::agent::{DISK_PRESSURE, starts_failing};
-use stoa_manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
+use stoa_manifests::kinds::{
+    Agent, AgentAvailability, AgentPhase, AgentStatus, Maintenance, Reservation, Task,
+};
 use stoa_manifests::resources::{CPUS, Milli, REVOCABLE_CPUS, Resources};
 
 use super::pool::format_resources;
@@ -17,11 +20,14 @@ pub(crate) fn describe(
     agent: &Agent,
     tasks: &[Task],
     reservations: &[Reservation],
+    now: Timestamp,
 ) -> Vec<Finding> {
     let name = agent.metadata.name.as_deref().unwrap_or_default();
     let none = AgentStatus::default();
     let status = agent.status.as_ref().unwrap_or(&none);
     let mut findings = unschedulable_reasons(agent, status);
+    let windows = agent.spec.maintenance.iter();
+    findings.extend(windows.filter_map(|window| maintenance_line(window, now)));
     findings.extend(super::agent_group::describe_host(agent));
     findings.extend(closed_kubelet_port(status));
     findings.extend(tasks_by_framework(tasks));
@@ -60,6 +66,34 @@ pub(crate) fn describe(
     findings
 }
 
+/// Says what to do about an agent that sends no heartbeats.
+pub(crate) fn unreachable_advice(name: &str) -> Finding {
+    finding!(
+        Advice,
+        "start the agent on its host, or restore its connection to the servers; if the host is \
+         permanently lost, make sure that it is off, and run `stoa delete agent {name}`",
+        name
+    )
+}
+
+/// Describes a maintenance window, unless it has ended.
+fn maintenance_line(window: &Maintenance, now: Timestamp) -> Option<Finding> {
+    let end = match &window.until {
+        Some(until) if until.0 <= now => return None,
+        Some(until) => phrase!("until {until}", until = until.0),
+        None => phrase!("until the window is removed"),
+    };
+    Some(match &window.from {
+        Some(from) if from.0 > now => finding!(
+            Maintenance,
+            "will be drained for maintenance from {from} {end}",
+            from = from.0,
+            end
+        ),
+        Some(_) | None => finding!(Maintenance, "is in maintenance {end}", end),
+    })
+}
+
 /// Says why monitoring cannot read the agent's metrics where it expects a kubelet's.
 pub(crate) fn closed_kubelet_port(status: &AgentStatus) -> Option<Finding> {
     let problem = super::pod::one_line(status.kubelet_port_problem.as_ref()?);
@@ -92,7 +126,17 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
             phase = format!("{:?}", status.phase)
         ));
     }
-    if agent.spec.drain.is_some() {
+    if status.phase == AgentPhase::Unreachable {
+        findings.push(unreachable_advice(
+            agent.metadata.name.as_deref().unwrap_or_default(),
+        ));
+    }
+    if AgentAvailability::of(agent) == AgentAvailability::Drained {
+        findings.push(finding!(
+            AgentUnschedulable,
+            "accepts no new tasks: it is drained; `stoa uncordon` returns it to service"
+        ));
+    } else if agent.spec.drain.is_some() {
         findings.push(finding!(
             AgentUnschedulable,
             "accepts no new tasks: it is being drained; `stoa uncordon` cancels that"
@@ -242,6 +286,10 @@ mod tests {
             "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": { "name": "a1" },
             "spec": {
                 "unschedulable": true,
+                "maintenance": [
+                    { "until": "1970-01-01T00:00:00Z" },
+                    { "from": "2030-01-01T00:00:00Z", "until": "2030-01-02T00:00:00Z" },
+                ],
                 "taints": [{ "key": "gpu", "value": "only", "effect": "NoSchedule" }],
                 "reserved": [{ "pool": "p", "resources": { "cpus": "1" } }],
             },
@@ -263,10 +311,16 @@ mod tests {
         let agent = serde_json::from_value(agent).unwrap();
         let reservation = serde_json::from_value(reservation).unwrap();
         assert_eq!(
-            describe(&agent, &[task("x"), task("y")], &[reservation]),
+            describe(
+                &agent,
+                &[task("x"), task("y")],
+                &[reservation],
+                Timestamp::UNIX_EPOCH
+            ),
             [
                 "accepts no new tasks: it is cordoned; `stoa uncordon` reverts that",
                 "accepts only tasks that tolerate gpu=only:NoSchedule",
+                "will be drained for maintenance from 2030-01-01T00:00:00Z until 2030-01-02T00:00:00Z",
                 "runs 2 tasks of framework default/f: cpus 4",
                 "reserved for pool p by the agent's configuration: cpus 1",
                 "reserved for pool q by reservation r: cpus 3, with exclusive use of the agent",

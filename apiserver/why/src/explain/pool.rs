@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use stoa_manifests::entitlement::{WeightedPool, entitlements};
+use stoa_manifests::entitlement::pool_entitlements;
 use stoa_manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
 use stoa_manifests::resources::{Ratio, ResourceList, Resources, canonical};
 
@@ -22,17 +22,6 @@ pub fn name(pool: &ResourcePool) -> &str {
     pool.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// Returns the weight that applies now. With a `weightRange`, it follows the pool's past usage, and
-/// the status has the current value.
-pub fn current_weight(pool: &ResourcePool) -> f64 {
-    let status = pool.status.as_ref();
-    let adjusted = pool
-        .spec
-        .weight_range
-        .and(status.and_then(|status| status.weight));
-    adjusted.unwrap_or(pool.spec.weight)
-}
-
 /// Describes the pool's weight range, time limits and cap on running tasks, as far as it has them.
 pub(crate) fn rule_lines(pool: &ResourcePool) -> Vec<Finding> {
     let spec = &pool.spec;
@@ -44,7 +33,7 @@ pub(crate) fn rule_lines(pool: &ResourcePool) -> Vec<Finding> {
             weight = spec.weight,
             min = range.min,
             max = range.max,
-            current = current_weight(pool)
+            current = pool.current_weight()
         )
     });
     let times = spec.run_time.unwrap_or_default();
@@ -127,9 +116,15 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> Finding {
         "{subject}: share {share} of the cluster for weight {weight}; uses {allocated}",
         subject = ObjectName::pool(name(pool)),
         share,
-        weight = current_weight(pool),
+        weight = pool.current_weight(),
         allocated = format_resources(&status.allocated)
     );
+    if !status.offered.is_empty() {
+        line.append(phrase!(
+            " (in outstanding offers: {offered})",
+            offered = format_resources(&status.offered)
+        ));
+    }
     let quota = pool.spec.quota.as_ref();
     for (what, list) in [
         ("at most", quota.map(|quota| &quota.limits)),
@@ -149,26 +144,21 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> Finding {
     line
 }
 
-/// Says which fraction of the cluster a pool's weight entitles it to.
-pub(crate) fn entitlement_line(pool_name: &str, all: &[ResourcePool]) -> Option<Finding> {
-    let mut pools: Vec<_> = all
-        .iter()
-        .map(|pool| {
-            let status = pool.status.as_ref();
-            WeightedPool {
-                name: name(pool),
-                weight: current_weight(pool),
-                tasks: status.map_or(0, |status| status.running.saturating_add(status.waiting)),
-            }
-        })
-        .collect();
-    pools.sort_by_key(|pool| pool.name);
-
-    let share = entitlements(&pools)[pools.iter().position(|pool| pool.name == pool_name)?];
+/// Says which fraction of the cluster a pool is entitled to.
+pub(crate) fn entitlement_line(
+    pool_name: &str,
+    all: &[ResourcePool],
+    total: &Resources,
+) -> Option<Finding> {
+    // A user who may not list agents has no total, without which limits would be ignored.
+    if total.is_zero() {
+        return None;
+    }
+    let share = *pool_entitlements(all, total).get(pool_name)?;
     Some(finding!(
         Share,
-        "{subject} is entitled to {share} of the cluster, by its weight among the pools that \
-         have tasks",
+        "{subject} is entitled to {share} of the cluster, by the weights and limits of the pools \
+         that have tasks",
         subject = ObjectName::pool(pool_name),
         share = format!("{share:.3}")
     ))
@@ -205,7 +195,8 @@ pub fn format_resources(list: &ResourceList) -> String {
 }
 
 /// Returns the total allocatable resources of all agents, excluding ports.
-pub(crate) fn total_allocatable(agents: &[Agent]) -> Resources {
+#[must_use]
+pub fn total_allocatable(agents: &[Agent]) -> Resources {
     let allocatable = agents.iter().filter_map(|agent| {
         let allocatable = agent.status.as_ref()?.allocatable.exact().ok()?;
         Some(allocatable.without_ports())
@@ -281,7 +272,7 @@ fn weighted_share(pool: &ResourcePool, total: &Resources) -> Ratio {
         clippy::cast_sign_loss,
         reason = "a float cast saturates, and weights are at most a million"
     )]
-    let weight_milli = (current_weight(pool) * 1_000.0) as u64;
+    let weight_milli = (pool.current_weight() * 1_000.0) as u64;
     share.per_weight(weight_milli)
 }
 
@@ -406,7 +397,7 @@ mod tests {
                 .contains("the lowest among sibling pools")
         );
         assert_eq!(reported(2), None, "it wants nothing");
-        let entitled = entitlement_line("heavy", &all).unwrap();
+        let entitled = entitlement_line("heavy", &all, &total()).unwrap();
         assert!(
             entitled.text().contains("is entitled to 0.833 of"),
             "{entitled}"

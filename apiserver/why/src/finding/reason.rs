@@ -160,6 +160,7 @@ pub(crate) enum Reason {
     AgentUnreachable,
     AgentUnschedulable,
     AgentTainted,
+    Maintenance,
     HostState,
     /// Its host has no account for a task's submitter.
     AccountMissing,

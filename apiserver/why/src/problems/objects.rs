@@ -20,7 +20,7 @@ use super::kinds::ScannedKind;
 use super::{ProblemExample, ProblemGroups, quotas};
 use crate::explain::webhook::{self, WebhookConfigurationOutline};
 use crate::explain::workload::condition_line;
-use crate::explain::{framework, reservation};
+use crate::explain::{agent, framework, reservation};
 use crate::finding::{Finding, ObjectName, finding, phrase};
 use crate::outline::{ObjectOutline, nested_conditions};
 
@@ -149,7 +149,9 @@ fn explained_problems(
         "Pod" | "Task" | "Deployment" => return Vec::new(),
         "Volume" if is_of_claim(object) => return Vec::new(),
         "Agent" => unreachable_agent(json, subject, refusal(object, now)),
-        "Framework" => framework_at_limit(&all, subject, now).or_else(|| lost_scheduler(json)),
+        "Framework" => tasks_without_pool(json, subject)
+            .or_else(|| framework_at_limit(&all, subject, now))
+            .or_else(|| lost_scheduler(json)),
         "HorizontalPodAutoscaler" => reported
             .next()
             .map(|_| (Health::problem("CannotScale"), Vec::new()))
@@ -284,7 +286,10 @@ fn unreachable_agent(
     subject: &ObjectName,
     refusal: Option<Condition>,
 ) -> Option<ExplainedHealth> {
-    let status = codec::from_str::<Agent>(json).ok()?.status?;
+    let Agent {
+        metadata, status, ..
+    } = codec::from_str(json).ok()?;
+    let status = status?;
     let since = status.since.map(|at| phrase!(" since {at}", at = at.0));
     let first = finding!(
         AgentUnreachable,
@@ -309,8 +314,38 @@ fn unreachable_agent(
     let reported = reported
         .filter(|condition| condition.kind != AUTHENTICATION_FAILED)
         .map(condition_line);
-    let findings = [first].into_iter().chain(reported).collect();
+    let advice = agent::unreachable_advice(&metadata.name.unwrap_or_default());
+    let findings = [first]
+        .into_iter()
+        .chain(reported)
+        .chain([advice])
+        .collect();
     Some((Health::problem("Unreachable"), findings))
+}
+
+/// A framework may be created before its pool, so `NoPool` is normal at first. With running tasks it
+/// means that the pool was deleted, and their resources are in no pool's share.
+fn tasks_without_pool(json: &str, subject: &ObjectName) -> Option<ExplainedHealth> {
+    let reason = "NoPool";
+    let status = codec::from_str::<Framework>(json).ok()?.status?;
+    if status.running == 0 {
+        return None;
+    }
+    let mut conditions = status.conditions.iter();
+    let missing = conditions.find(|condition| condition.reason.as_deref() == Some(reason))?;
+    let line = finding!(
+        ObjectMissing,
+        "{cause}, but {subject} names it, and has {running} running",
+        cause = missing.message.as_deref().unwrap_or_default(),
+        subject,
+        running = status.running
+    );
+    let advice = finding!(
+        Advice,
+        "create the pool again: until then, no task starts in it, and those that run count towards \
+         no pool's share"
+    );
+    Some((Health::problem(reason), vec![line, advice]))
 }
 
 /// A Mesos framework has no pending tasks that would show its wait, unless it has launched too many.
@@ -455,6 +490,8 @@ mod tests {
             stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: KernelDeadlock, status: 'True'}, {type: KernelReady, status: 'True'}]} | Degraded:KernelDeadlock
             stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: Drained, status: 'False'}, {type: DiskPressure, status: 'False'}]} |
             stoa.dev/v1 Framework | | spec: {pool: p}, status: {conditions: [{type: Ready, status: 'False', reason: Ended}]} |
+            stoa.dev/v1 Framework | | spec: {pool: p}, status: {conditions: [{type: Ready, status: 'False', reason: NoPool, lastTransitionTime: NEW}]} |
+            stoa.dev/v1 Framework | | spec: {pool: p}, status: {running: 1, conditions: [{type: Ready, status: 'False', reason: NoPool, lastTransitionTime: NEW}]} | Degraded:NoPool
             example.com/v1 Agent | | status: {conditions: [{type: Synced, status: 'True'}]} |
             example.com/v1 Backup | | status: {conditions: [{type: Ready, status: 'False'}]} | Degraded:NotReady
             example.com/v1 Backup | | status: {conditions: [{type: Ready, status: 'False', lastTransitionTime: NEW}]} |

@@ -15,7 +15,7 @@ use stoa_manifests::kinds::{
 };
 use stoa_manifests::resources::Resources;
 
-use super::items::scalars;
+use super::items::{scalars, still_expected};
 use super::{CompetingQueue, CompetingQueues, QueueItem, QueueListing, QueueQuery, ServingOrderFn};
 use crate::explain::queue::{ExplainedQueueOrder, QueueSortKey};
 use crate::explain::{first_names, pool};
@@ -207,7 +207,10 @@ impl QueueListingBuilder {
         if let Some(framework) = framework {
             item.pool.clone_from(&framework.spec.pool);
         }
-        item.expected_start.take_if(|at| at.0 < self.now);
+        let start = item
+            .expected_start
+            .and_then(|at| still_expected(at.0, self.now));
+        item.expected_start = start.map(Time);
 
         if !item.held_agents.is_empty() {
             self.held.push(item.clone());
@@ -337,7 +340,7 @@ impl ListedQueue {
 /// With a `weightRange`, a pool's weight follows its past usage. The listing computes the order
 /// without that history, so this sets a constant weight: the current one from the status.
 fn pinned(mut pool: ResourcePool) -> ResourcePool {
-    pool.spec.weight = pool::current_weight(&pool);
+    pool.spec.weight = pool.current_weight();
     pool.spec.weight_range = None;
     pool
 }

@@ -2,10 +2,11 @@
 //!
 //! A *parent* is work that a group or a Job depends on. It is not the object's owner.
 
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use stoa_health::UnmetDependency;
-use stoa_manifests::explain::Explanation;
+use stoa_manifests::explain::{Explanation, LATE_END};
 use stoa_manifests::kinds::{
     DemandSource, Framework, Reservation, Scheduler, Task, TaskGroup, TaskSpec,
 };
@@ -203,4 +204,11 @@ impl QueueItem {
         self.expected_start = None;
         self.held_agents.clear();
     }
+}
+
+/// Returns when an expected start or end is now expected. One that has just passed can come at any
+/// moment, as the scheduler assumes. An older one says nothing.
+pub(super) fn still_expected(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    let too_late = at.checked_add(LATE_END.as_duration()).ok()?;
+    (now < too_late).then(|| at.max(now))
 }

@@ -35,7 +35,7 @@ fn listing(limit: usize, has_pool: bool) -> QueueListing {
     let mut builder = QueueListingBuilder::new(&query, context, now());
     let forecast = |time| format!("waiting: {{summary: s, earliestStart: '2026-01-01T{time}Z'}}");
     for pending in [
-        task("a", "priority: 1", &forecast("10:06:00")),
+        task("a", "priority: 1", &forecast("09:59:30")),
         task("b", "priority: 3, pod: {uid: u}", &forecast("10:05:00")),
         task("child", "priority: 9, after: {success: [a]}", ""),
         task("g-0", "priority: 2, group: g", &forecast("09:59:00")),
@@ -68,11 +68,11 @@ fn lines(listing: &QueueListing) -> Vec<String> {
 }
 
 #[test]
-fn each_item_has_its_own_expected_start_unless_that_has_passed() {
+fn each_item_has_its_own_expected_start_unless_that_has_long_passed() {
     let expected = [
         "1 pod/b cpus 1 2026-01-01T10:05:00Z",
         "2 taskgroup/g cpus 2 Pending",
-        "3 task/a cpus 1 2026-01-01T10:06:00Z",
+        "3 task/a cpus 1 2026-01-01T10:00:00Z",
         "0 task/child cpus 1 WaitingForParent",
         "0 job/j cpus 6 WaitingForParent",
         "0 reservation/r cpus 4 2026-01-02T00:00:00Z",

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use stoa_manifests::kinds::{Agent, AgentPhase, Reservation, Task};
+use stoa_manifests::kinds::{Agent, AgentAvailability, Offer, OfferPhase, Reservation, Task};
 use stoa_manifests::resources::{ResourceList, Resources};
 
 use self::span::{TimelineSpan, TimelineSpanType};
@@ -46,6 +46,9 @@ struct AgentTimeline {
     capacity: ResourceList,
     /// True if the agent is not ready, or is cordoned or draining.
     unschedulable: bool,
+    state: AgentAvailability,
+    /// What open offers hold. It is not a span, since nothing says for how long.
+    offered: ResourceList,
     /// By type, and then by end.
     spans: Vec<TimelineSpan>,
     /// The number of further spans, and what they request.
@@ -59,7 +62,8 @@ struct AgentTimeline {
 #[derive(Debug, Default)]
 struct TimelineAgent {
     capacity: Resources,
-    unschedulable: bool,
+    state: AgentAvailability,
+    offered: Resources,
 }
 
 /// The work on one agent, while it is collected.
@@ -148,14 +152,29 @@ impl<'a> TimelineBuilder<'a> {
         }
 
         let status = agent.status.as_ref();
-        let is_ready = status.is_some_and(|status| status.phase == AgentPhase::Ready);
         let known = TimelineAgent {
             capacity: status
                 .map(|status| scalars(&status.allocatable))
                 .unwrap_or_default(),
-            unschedulable: !is_ready || agent.spec.unschedulable || agent.spec.drain.is_some(),
+            state: AgentAvailability::of(agent),
+            offered: Resources::default(),
         };
         self.agents.insert(name, known);
+    }
+
+    /// Counts an offer of any namespace. Call it after adding the agents.
+    pub(crate) fn add_offer(&mut self, offer: &Offer) {
+        let status = offer.status.as_ref();
+        let is_open = status.is_none_or(|status| status.phase == OfferPhase::Open);
+        // Revocable CPUs are those that tasks have requested already.
+        if is_open
+            && !offer.spec.revocable
+            && let Some(agent) = self.agents.get_mut(&offer.spec.agent)
+        {
+            agent.offered = agent
+                .offered
+                .saturating_add(&scalars(&offer.spec.resources));
+        }
     }
 
     pub(crate) fn add_reservation(&mut self, reservation: &Reservation) {
@@ -278,7 +297,9 @@ impl<'a> TimelineBuilder<'a> {
             AgentTimeline {
                 name,
                 capacity: agent.capacity.to_list(),
-                unschedulable: agent.unschedulable,
+                unschedulable: agent.state != AgentAvailability::Ready,
+                state: agent.state,
+                offered: agent.offered.to_list(),
                 spans: work.spans,
                 omitted: work.omitted,
                 omitted_sums: work.omitted_sums.finish(&agent.capacity),

@@ -153,19 +153,17 @@ fn cells(waits: &WaitStats) -> [String; 5] {
 
 /// Formats the effect of a new weight.
 pub(super) fn render_what_if(effect: &WhatIf) -> String {
-    let mut pools = Grid::new(&["POOL", "WEIGHT", "SHARE", "DUE"]);
+    let mut pools = Grid::new(&["POOL", "WEIGHT", "SHARE", "ENTITLED", "DUE"]);
+    let change = |before: f64, after: f64| format!("{} -> {}", percent(before), percent(after));
     for pool in &effect.pools {
         let before = pool.before;
         let after = pool.after;
         pools.add_row(vec![
             pool.name.clone(),
             format!("{} -> {}", before.weight, after.weight),
-            format!("{} -> {}", percent(before.share), percent(after.share)),
-            format!(
-                "{} -> {}",
-                percent(before.fair_share),
-                percent(after.fair_share)
-            ),
+            change(before.share, after.share),
+            change(before.entitlement, after.entitlement),
+            change(before.fair_share, after.fair_share),
         ]);
     }
     let mut parts = vec![pools.render()];

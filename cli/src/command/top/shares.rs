@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use stoa_manifests::kinds::{Framework, ResourcePool};
-use stoa_manifests::resources::{Milli, ResourceList};
-use stoa_why::explain::pool::{format_resources, name, with_ancestors};
+use stoa_manifests::entitlement::pool_entitlements;
+use stoa_manifests::kinds::{Agent, Framework, ResourcePool};
+use stoa_manifests::resources::{Milli, ResourceList, Resources};
+use stoa_why::explain::pool::{format_resources, name, total_allocatable, with_ancestors};
 
 use super::TopSortOrder;
 use crate::ambient;
@@ -40,20 +41,26 @@ pub(super) async fn print_pools(cluster: &ClusterConnection, order: TopSortOrder
     // Without permission to list all frameworks, wait times are omitted.
     let frameworks = cluster.fetch(CliRequest::get("/apis/stoa.dev/v1/frameworks"));
     let frameworks: Vec<Framework> = frameworks.await.map(items).unwrap_or_default();
+    // So are entitlements without permission to list agents, since a limit is a part of their sum.
+    let agents = cluster.fetch(CliRequest::get("/apis/stoa.dev/v1/agents"));
+    let agents: Option<Vec<Agent>> = agents.await.ok().map(items);
+    let total = agents.as_deref().map(total_allocatable);
     let headings = [
         "NAME",
         "SHARE",
+        "ENTITLED",
         "WEIGHT",
         "GUARANTEED",
         "LIMIT",
         "USED",
+        "OFFERED",
         "RUNNING",
         "WAITING",
         "OLDEST",
     ];
     print(
         &headings,
-        pool_rows(&pools, &frameworks, ambient::now()),
+        pool_rows(&pools, &frameworks, total.as_ref(), ambient::now()),
         order,
     )
 }
@@ -99,7 +106,12 @@ fn print(headings: &[&str], mut rows: Vec<ShareRow>, order: TopSortOrder) -> Cli
     output::line(&grid.render())
 }
 
-fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -> Vec<ShareRow> {
+fn pool_rows(
+    pools: &[ResourcePool],
+    frameworks: &[Framework],
+    total: Option<&Resources>,
+    now: Timestamp,
+) -> Vec<ShareRow> {
     let mut oldest: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for framework in frameworks {
         let Some(since) = waiting_since(framework) else {
@@ -110,23 +122,37 @@ fn pool_rows(pools: &[ResourcePool], frameworks: &[Framework], now: Timestamp) -
             *known = since.min(*known);
         }
     }
+    let entitlements = total
+        .map(|total| pool_entitlements(pools, total))
+        .unwrap_or_default();
     let row = |pool: &ResourcePool| {
         let status = pool.status.clone().unwrap_or_default();
         let quota = pool.spec.quota.clone().unwrap_or_default();
+        let entitled = entitlements.get(name(pool));
+        let used = without_offers(&status.allocated, &status.offered);
         let cells = vec![
             name(pool).to_owned(),
             status.dominant_share.unwrap_or_else(|| "0.000".to_owned()),
-            stoa_why::explain::pool::current_weight(pool).to_string(),
+            entitled.map_or_else(|| "-".to_owned(), |part| format!("{part:.3}")),
+            pool.current_weight().to_string(),
             format_amounts(&quota.guarantees),
             format_amounts(&quota.limits),
-            format_amounts(&status.allocated),
+            format_amounts(&used),
+            format_amounts(&status.offered),
             status.running.to_string(),
             status.waiting.to_string(),
             format_wait(oldest.get(name(pool)).copied(), now),
         ];
-        ShareRow::new(cells, &status.allocated)
+        ShareRow::new(cells, &used)
     };
     pools.iter().map(row).collect()
+}
+
+fn without_offers(allocated: &ResourceList, offered: &ResourceList) -> ResourceList {
+    let allocated = allocated.exact().unwrap_or_default();
+    allocated
+        .saturating_sub(&offered.exact().unwrap_or_default())
+        .to_list()
 }
 
 fn framework_row(framework: &Framework, with_namespace: bool, now: Timestamp) -> ShareRow {
@@ -174,7 +200,9 @@ mod tests {
             let pool = json!({
                 "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": { "name": name },
                 "spec": { "weight": 2, "quota": { "limits": { "cpus": "4", "mem": "1Gi" } } },
-                "status": { "allocated": { "cpus": "1" }, "dominantShare": "0.100", "waiting": 3 },
+                "status": {
+                    "allocated": { "cpus": "3" }, "offered": { "cpus": "2" }, "dominantShare": "0.100", "waiting": 3,
+                },
             });
             serde_json::from_value::<ResourcePool>(pool).unwrap()
         };
@@ -186,13 +214,15 @@ mod tests {
         let framework: Framework = serde_json::from_value(framework).unwrap();
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
         let pools = [pool("eng"), pool("other")];
-        let rows = pool_rows(&pools, std::slice::from_ref(&framework), now);
+        let total: ResourceList = serde_json::from_value(json!({ "cpus": "32" })).unwrap();
+        let total = total.exact().unwrap();
+        let rows = pool_rows(&pools, std::slice::from_ref(&framework), Some(&total), now);
         let cells: Vec<String> = rows.iter().map(|row| row.cells.join(" ")).collect();
         assert_eq!(
             cells,
             [
-                "eng 0.100 2 - cpus:4,mem:1Gi cpus:1 0 3 60s",
-                "other 0.100 2 - cpus:4,mem:1Gi cpus:1 0 3 -",
+                "eng 0.100 0.125 2 - cpus:4,mem:1Gi cpus:1 cpus:2 0 3 60s",
+                "other 0.100 0.125 2 - cpus:4,mem:1Gi cpus:1 cpus:2 0 3 -",
             ]
         );
         let row = framework_row(&framework, true, now);

@@ -6,6 +6,7 @@ use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::ResourcePoolStatus;
 
 use super::guaranteed::UnmetGuarantees;
+use super::offered::OfferedSums;
 use super::{CountsReconciler, StatusTarget};
 use crate::model::CachedPool;
 use crate::object_cache::ObjectCache;
@@ -34,6 +35,7 @@ impl CountsReconciler {
         &mut self,
         cluster: &ReconcileContext<'_>,
         unmet: &UnmetGuarantees,
+        offered: &OfferedSums,
         pool: &CachedPool,
         now: UnixMillis,
     ) -> Option<ReconcileWrite> {
@@ -46,6 +48,7 @@ impl CountsReconciler {
             guaranteed.is_some_and(|guaranteed| condition::set(&mut conditions, guaranteed));
         let status = ResourcePoolStatus {
             allocated: shares.subtree_allocation(&pool.name).to_list(),
+            offered: offered.of(cluster, &pool.name),
             dominant_share: Some(shares.share(&pool.name).to_string()),
             running: counts.running,
             waiting: counts.waiting,
@@ -82,6 +85,9 @@ impl CountsReconciler {
             "waiting": status.waiting,
             "pastUsage": shares.past_usage(&pool.name),
         });
+        if status.offered != stored.offered {
+            patch["offered"] = merge_patch(&stored.offered, &status.offered);
+        }
         if has_accrued {
             patch["weight"] = json!(weight);
             patch["spending"] = merge_patch(&stored.spending, &spending);

@@ -40,6 +40,8 @@ pub(super) enum DrainBlocker {
     Budget(ObjectKey),
     /// The task would not restart, so it is left to finish.
     RunsToCompletion,
+    /// The same, but only until the drain's deadline. That has no time while an outage pauses it.
+    RunsToDeadline(Option<UnixMillis>),
     /// The agent is unreachable.
     Unreachable,
     /// The task is stopping. Holds the eviction time, if known.
@@ -55,6 +57,13 @@ impl DrainBlocker {
             Self::Budget(budget) => format!("waits for disruption budget {budget}"),
             Self::RunsToCompletion => {
                 "runs until it ends, because its restartPolicy is Never".to_owned()
+            }
+            Self::RunsToDeadline(Some(at)) => {
+                let at = crate::txn::format_time(*at);
+                format!("will be stopped at {at}, the drain's deadline, unless it ends first")
+            }
+            Self::RunsToDeadline(None) => {
+                "will be stopped at the drain's deadline, which is paused".to_owned()
             }
             Self::Unreachable => "cannot be stopped while the agent is unreachable".to_owned(),
             Self::Stopping(Some(at)) if now >= at.saturating_add(SLOW_EVICTION) => {
@@ -74,7 +83,7 @@ impl DrainBlocker {
                 let slow = at.map(|at| at.saturating_add(SLOW_EVICTION));
                 slow.filter(|slow| *slow > now)
             }
-            Self::RunsToCompletion | Self::Unreachable => None,
+            Self::RunsToCompletion | Self::RunsToDeadline(_) | Self::Unreachable => None,
         }
     }
 }
@@ -118,7 +127,10 @@ pub(super) fn decide(
     }
     let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(cache, drain, now));
     if !is_late && !group.iter().all(|task| restarts_elsewhere(task)) {
-        return DrainDecision::Blocked(DrainBlocker::RunsToCompletion);
+        let timed = drain.filter(|drain| drain.deadline.is_some());
+        return DrainDecision::Blocked(timed.map_or(DrainBlocker::RunsToCompletion, |drain| {
+            DrainBlocker::RunsToDeadline(transitions::deadline(cache, drain))
+        }));
     }
     if !is_late && let Err(budget) = may_stop() {
         return DrainDecision::Blocked(DrainBlocker::Budget(budget));

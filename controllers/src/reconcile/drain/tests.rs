@@ -130,7 +130,9 @@ fn task_is_evicted_when_unblocked_or_after_the_deadline() {
             false,
             false,
             "1h",
-            DrainDecision::Blocked(DrainBlocker::RunsToCompletion),
+            DrainDecision::Blocked(DrainBlocker::RunsToDeadline(Some(
+                NOW + Span::from_secs(3_590),
+            ))),
         ),
         ("Never", false, true, "9s", leaves),
         (

@@ -95,7 +95,8 @@ pub(super) fn next_wake(
     edges.chain(deadline).filter(|at| *at > now).min()
 }
 
-fn deadline(cache: &ObjectCache, drain: &Drain) -> Option<UnixMillis> {
+/// Returns the drain's deadline, unless it has none or an outage pauses it.
+pub(super) fn deadline(cache: &ObjectCache, drain: &Drain) -> Option<UnixMillis> {
     let since = UnixMillis::from(drain.since.as_ref()?);
     match drain.deadline? {
         // The operator wants the tasks stopped now.

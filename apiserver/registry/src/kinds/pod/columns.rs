@@ -40,6 +40,8 @@ pub(super) fn cells(pod: &Pod, age: AgeFormatter<'_>) -> Vec<Value> {
     let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     let state = match pod.metadata.deletion_timestamp {
         Some(_) if !has_ended => "Terminating".to_owned(),
+        // The phase stays `Running`, as in Kubernetes, but nobody knows whether the Pod runs.
+        None if !has_ended && is_unreachable(&status) => "Unreachable".to_owned(),
         Some(_) | None => initializing.unwrap_or_else(|| status_text(&status)),
     };
     let gates = spec.readiness_gates.as_ref().map(|gates| {
@@ -60,6 +62,11 @@ pub(super) fn cells(pod: &Pod, age: AgeFormatter<'_>) -> Vec<Value> {
         .chain(wide)
         .map(Value::from)
         .collect()
+}
+
+fn is_unreachable(status: &PodStatus) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|condition| condition.reason.as_deref() == Some("NodeNotReady"))
 }
 
 /// Returns the progress or the problem of the init containers, or `None` once they are done.

@@ -10,7 +10,7 @@ use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{Reservation, Task, TaskStatus};
 use stoa_manifests::resources::ResourceList;
 
-use crate::queue_listing::items::scalars;
+use crate::queue_listing::items::{scalars, still_expected};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum TimelineSpanType {
@@ -114,8 +114,9 @@ impl TimelineSpan {
             spec.expected_duration
         };
 
-        // An estimate that the task has overrun says nothing about its end.
-        let expected = expected.and_then(after).filter(|at| *at >= now);
+        let expected = expected
+            .and_then(after)
+            .and_then(|at| still_expected(at, now));
         let run = status.process.as_ref();
         Self {
             r#type: TimelineSpanType::Running,
@@ -133,6 +134,7 @@ impl TimelineSpan {
         let waiting = status.waiting.as_ref()?;
         let planned = waiting.planned.as_ref()?;
         let start: Timestamp = waiting.earliest_start.as_ref()?.parse().ok()?;
+        let start = still_expected(start, now)?;
         let end = planned.end.as_ref().and_then(|text| text.parse().ok());
         let span = Self {
             r#type: TimelineSpanType::Expected,
@@ -140,7 +142,6 @@ impl TimelineSpan {
             end: end.map(Time),
             ..Self::default()
         };
-        // A plan whose start has passed is outdated.
-        (start >= now && !status.state.is_terminal()).then_some((planned.agent.as_str(), span))
+        (!status.state.is_terminal()).then_some((planned.agent.as_str(), span))
     }
 }

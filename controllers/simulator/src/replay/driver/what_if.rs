@@ -13,7 +13,9 @@ use stoa_controllers::event::Event;
 use stoa_controllers::model::{ObjectKey, ResourceType};
 use stoa_controllers::object_cache::RESOURCE_TYPES;
 use stoa_manifests::codec;
-use stoa_manifests::kinds::API_VERSION;
+use stoa_manifests::entitlement::pool_entitlements;
+use stoa_manifests::kinds::{API_VERSION, ResourcePool};
+use stoa_manifests::resources::Resources;
 
 use super::{ReplayDriver, TIMER_RESOLUTION_MS};
 use crate::replay::ReplayError;
@@ -85,6 +87,8 @@ pub struct WhatIfShare {
     pub share: f64,
     /// Its fair share at the start of the run.
     pub fair_share: f64,
+    /// Its entitlement at the start of the run, as the overview shows it.
+    pub entitlement: f64,
 }
 
 /// The number of some tasks, and the first of them by namespace and name.
@@ -272,6 +276,7 @@ impl AllocatorSnapshot {
         }
         // A victim that does not restart takes its demand with it, which would hide the change.
         let fair_shares = driver.sample().dues;
+        let entitlements = self.entitlements(change, driver.core.allocator.ledger().total());
         driver.run_until_idle()?;
         let end_ms = self.now_ms.saturating_add(DURATION_MS);
         while let Some(at_ms) = driver.wake_ms.filter(|at_ms| *at_ms <= end_ms) {
@@ -279,7 +284,32 @@ impl AllocatorSnapshot {
             driver.core.handle(Event::Tick, driver.now_ms);
             driver.run_until_idle()?;
         }
-        Ok(driver.outcome(&fair_shares))
+        Ok(driver.outcome(&fair_shares, &entitlements))
+    }
+
+    /// Computes them from the stored pools, so that they equal those of the overview.
+    fn entitlements(
+        &self,
+        change: Option<&WeightChange>,
+        total: &Resources,
+    ) -> BTreeMap<String, f64> {
+        let stored = self
+            .objects
+            .iter()
+            .filter(|(resource, _)| *resource == "resourcepools");
+        let mut pools: Vec<ResourcePool> = stored
+            .filter_map(|(_, text)| codec::from_str(text).ok())
+            .collect();
+        for pool in &mut pools {
+            if let Some(change) = change
+                && pool.metadata.name.as_ref() == Some(&change.pool)
+            {
+                pool.spec.weight = change.weight;
+                pool.spec.weight_range = None;
+            }
+        }
+        let all = pool_entitlements(&pools, total).into_iter();
+        all.map(|(name, part)| (name.to_owned(), part)).collect()
     }
 }
 
@@ -289,7 +319,11 @@ impl ReplayDriver<'_> {
         self.agents.meter.recompute(&self.core.cache, total).0
     }
 
-    fn outcome(&self, fair_shares: &BTreeMap<String, f64>) -> WhatIfRun {
+    fn outcome(
+        &self,
+        fair_shares: &BTreeMap<String, f64>,
+        entitlements: &BTreeMap<String, f64>,
+    ) -> WhatIfRun {
         let cache = &self.core.cache;
         let shares = self.sample().shares;
         let pools = cache.pools.iter().map(|pool| {
@@ -297,6 +331,7 @@ impl ReplayDriver<'_> {
                 weight: weight(cache, &pool.name),
                 share: shares.get(&*pool.name).copied().unwrap_or_default(),
                 fair_share: fair_shares.get(&*pool.name).copied().unwrap_or_default(),
+                entitlement: entitlements.get(&*pool.name).copied().unwrap_or_default(),
             };
             (pool.name.to_string(), share)
         });
