@@ -103,6 +103,21 @@ export class LocalCluster {
     return this.stoa(["auth", "token", name, "--namespace", account.namespace]);
   }
 
+  /**
+   * Freezes an agent's process, and runs `during` once the servers have noticed.
+   * @param {string} name
+   * @param {() => Promise<void>} during
+   */
+  async whileAgentIsLost(name, during) {
+    const match = ["--parent", String(this.#up.pid), "--full", ` agent .*${name}`];
+    const pid = Number((await promisify(execFile)("pgrep", match)).stdout);
+    const isLost = "--for=jsonpath={.status.phase}=Unreachable";
+    await whileStopped(pid, async () => {
+      await this.stoa(["wait", `agent/${name}`, isLost, "--timeout=110s"]);
+      await during();
+    });
+  }
+
   /** A client for many requests, as an administrator. */
   async newClient() {
     const ca = readFileSync(join(this.#dir, "pki/ca.crt"));

@@ -31,6 +31,9 @@ const ROUNDED = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
 // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what it matches
 const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|\x1b[ -/]*[0-~]/g;
 
+/** Only whole words match, so that a path or a name with a time in it stays as it is. */
+const TIMESTAMPS = /(?<=^|\s)\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z(?=$|[\s,;:)])/g;
+
 /**
  * A program's output, or a message that may quote it, without a terminal's escape sequences.
  * @param {string} output
@@ -133,6 +136,16 @@ export function age(timestamp, now = Date.now()) {
  */
 export function timeLeft(timestamp) {
   return timestamp ? duration((Date.parse(timestamp) - Date.now()) / 1000) : "";
+}
+
+/**
+ * A sentence of the server, with each RFC 3339 time in it as a {@link dateTime}.
+ * @param {string} sentence
+ */
+export function withLocalTimes(sentence) {
+  return sentence.replace(TIMESTAMPS, (time) =>
+    Number.isNaN(Date.parse(time)) ? time : dateTime(time),
+  );
 }
 
 /**

@@ -21,7 +21,7 @@ const work = (type, cpus, from, to) => ({
 /** @param {TimelineSum[]} others the work on an agent with 8 CPUs */
 function blocks(...others) {
   const agent = { name: "a", capacity: { cpus: 8 }, unschedulable: false, omitted: 0 };
-  return layOut({ ...agent, spans: [], omittedSums: [], others }, "cpus", 0).blocks;
+  return layOut({ ...agent, state: "Ready", spans: [], omittedSums: [], others }, "cpus", 0).blocks;
 }
 
 /** @param {TimelineSum[]} all */

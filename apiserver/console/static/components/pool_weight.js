@@ -133,14 +133,18 @@ function summary({ pools, started, preempted }) {
     const [starts, stops] = [count(started.count, "task"), number(preempted.count)];
     return `${starts} would start, and ${stops} would be preempted.`;
   }
-  return pools.some(isAffected)
-    ? "No task would move now. Shares would approach the new fair shares as tasks end."
+  // Unlike an entitlement, a fair share changes only if a pool wants more than it has.
+  return pools.some((pool) => changes(pool, "fairShare"))
+    ? "No task would move now. Shares would follow the new weight as tasks end."
     : "No task would move. A weight matters only while pools compete for resources.";
 }
 
-/** @param {WhatIfPool} pool */
-function isAffected({ before, after }) {
-  return Math.abs(after.share - before.share) + Math.abs(after.fairShare - before.fairShare) > 1e-6;
+/**
+ * @param {WhatIfPool} pool
+ * @param {"fairShare" | "entitlement"} figure it counts besides the share
+ */
+function changes({ before, after }, figure) {
+  return Math.abs(after.share - before.share) + Math.abs(after[figure] - before[figure]) > 1e-6;
 }
 
 /**
@@ -148,17 +152,17 @@ function isAffected({ before, after }) {
  * @param {string} changed the pool whose weight changes
  */
 function details({ pools, started, preempted }, changed) {
-  const others = pools.filter((pool) => pool.name !== changed && isAffected(pool));
+  const others = pools.filter((pool) => pool.name !== changed && changes(pool, "entitlement"));
   const shown = [...pools.filter((pool) => pool.name === changed), ...others.slice(0, POOLS_SHOWN)];
   const rows = shown.map(({ name, before, after }) => [
     h("a", { href: objectLink("resourcepools", null, name) }, text(name)),
     before.weight === after.weight ? before.weight : `${before.weight} → ${after.weight}`,
     bars(`Share of ${name}`, before.share, after.share),
-    bars(`Fair share of ${name}`, before.fairShare, after.fairShare),
+    bars(`Entitlement of ${name}`, before.entitlement, after.entitlement),
   ]);
   const hidden = others.length - POOLS_SHOWN;
   return [
-    table("Pools before and after", ["Pool", "Weight", "Share", "Fair share"], rows),
+    table("Pools before and after", ["Pool", "Weight", "Share", "Entitled"], rows),
     hidden > 0 && h("p", { class: "muted" }, `${count(hidden, "more pool")} would change.`),
     h(
       "div",

@@ -3,7 +3,7 @@
 import { poll } from "../api/poll.js";
 import { ApiError, get } from "../api.js";
 import { h, text, update } from "../dom.js";
-import { count, withoutEscapes } from "../format.js";
+import { count, withLocalTimes, withoutEscapes } from "../format.js";
 import { query } from "../router.js";
 import { card, errorState, loading } from "../widgets.js";
 import { healthBadge } from "./health.js";
@@ -117,7 +117,9 @@ function shortCause({ reason, cause = "", why }) {
   const findings = withDepths(why.finding.children, 0).map(({ finding }) => finding);
   const fallback = KILLS.includes(reason) ? findings[0] : undefined;
   const found = findings.find((finding) => CAUSES.has(finding.reason)) ?? fallback;
-  return found?.parts.map((part) => part.text).join("") ?? cause;
+  const words = found?.parts.map((part) => part.text).join("") ?? cause;
+  const isLog = !found && findings.some((finding) => finding.reason === "Log");
+  return isLog ? words : withLocalTimes(words);
 }
 
 /** @param {string} words */

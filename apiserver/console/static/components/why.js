@@ -3,7 +3,7 @@
 import { poll } from "../api/poll.js";
 import { ApiError, get } from "../api.js";
 import { h, text, update } from "../dom.js";
-import { withoutEscapes } from "../format.js";
+import { withLocalTimes, withoutEscapes } from "../format.js";
 import { objectLink } from "../router.js";
 import { errorState, loading } from "../widgets.js";
 
@@ -65,10 +65,12 @@ export function withDepths(findings, depth) {
 }
 
 /** @param {Finding} finding */
-function sentence({ parts }) {
+function sentence({ parts, reason }) {
+  // A log is the program's own text.
+  const shown = reason === "Log" ? String : withLocalTimes;
   return parts.map((part) => {
     if (part.type === "Code") return h("code", null, text(part.text));
-    if (part.type !== "Link") return text(withoutEscapes(part.text));
+    if (part.type !== "Link") return text(shown(withoutEscapes(part.text)));
     const type = part.group ? `${part.resource}.${part.group}` : part.resource;
     return h("a", { href: objectLink(type, part.namespace, part.name) }, text(part.text));
   });

@@ -2,10 +2,11 @@
 
 import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
+import { bytes, withLocalTimes } from "../format.js";
 import { linkWith, objectLink, referenceLink } from "../router.js";
 import { badge, button, card, emptyState, errorState, loading, since, table } from "../widgets.js";
 import { amounts } from "./facts.js";
-import { conditionsOf } from "./state.js";
+import { conditionsOf, isUnreachable } from "./state.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 
@@ -27,7 +28,7 @@ export function conditionsCard(object, problems) {
         text(type),
         state,
         since(lastTransitionTime),
-        text([reason, message].filter(Boolean).join(": ")),
+        text(withLocalTimes([reason, message].filter(Boolean).join(": "))),
       ];
     });
   return (
@@ -41,7 +42,8 @@ export function conditionsCard(object, problems) {
  * @param {import("../cluster/discovery.js").ResourceType} type
  * @param {ApiObject} object
  */
-export function containersCard({ group }, { spec, status }) {
+export function containersCard({ group }, object) {
+  const { spec, status } = object;
   if (!["", "apps", "batch", "stoa.dev"].includes(group)) return null;
   const template = (spec?.jobTemplate?.spec ?? spec)?.template?.spec;
   const { initContainers = [], containers = [] } = template ?? spec ?? {};
@@ -58,6 +60,7 @@ export function containersCard({ group }, { spec, status }) {
     ];
     if (template) return cells;
     const { state = {}, restartCount = 0 } = statuses.find((one) => one?.name === name) ?? {};
+    if (state.running && isUnreachable(object)) return [...cells, badge("Unknown"), restartCount];
     const label = state.running
       ? "Running"
       : ((state.waiting ?? state.terminated)?.reason ?? "Waiting");
@@ -88,12 +91,12 @@ export function drainCard(agent) {
       { class: "state", role: "status" },
       badge(isDone ? "Drained" : "Draining", isDone ? "ok" : "warn"),
       " ",
-      text(progress),
+      text(withLocalTimes(progress)),
     ),
     h(
       "p",
       { class: "muted" },
-      text(terms.filter(Boolean).join(" · ")),
+      text(withLocalTimes(terms.filter(Boolean).join(" · "))),
       !isDone && [" · ", h("a", { href: linkWith({ tab: "tasks" }) }, "See its tasks")],
     ),
   );
@@ -164,20 +167,23 @@ export function dataCard(live, signal) {
       : value;
   };
   const render = () => {
-    const entries = Object.entries(/** @type {any} */ (live.object).data ?? {});
+    const { data = {}, binaryData = {} } = /** @type {any} */ (live.object);
+    const entries = [
+      ...Object.entries(data).map(([key, value]) => [
+        key,
+        h("pre", { class: "code value", tabindex: 0 }, text(shown(value))),
+      ]),
+      ...Object.entries(binaryData).map(([key, value]) => [
+        key,
+        h("p", { class: "muted" }, `Binary data of ${bytes(atob(value).length)}`),
+      ]),
+    ];
     update(
       content,
       entries.length === 0
         ? emptyState("No keys")
         : isSecret && h("div", null, button(isHidden ? "Show values" : "Hide values", toggle)),
-      entries.map(([key, value]) =>
-        h(
-          "div",
-          null,
-          h("h3", null, text(key)),
-          h("pre", { class: "code value", tabindex: 0 }, text(shown(value))),
-        ),
-      ),
+      entries.map(([key, value]) => h("div", null, h("h3", null, text(key)), value)),
     );
   };
   live.follow(signal, render);

@@ -4,7 +4,7 @@ import { isCustom } from "../cluster/discovery.js";
 import { isMap, LAST_APPLIED } from "../cluster/merge.js";
 import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { asString, h, text } from "../dom.js";
-import { dateTime, percent, quantity, withoutEscapes } from "../format.js";
+import { dateTime, percent, quantity, withLocalTimes, withoutEscapes } from "../format.js";
 import { listLink, objectLink, referenceLink } from "../router.js";
 import { since } from "../widgets.js";
 
@@ -72,6 +72,7 @@ const FACTS = {
     Guarantee: amounts(spec.quota?.guarantees),
     Limit: amounts(spec.quota?.limits),
     Allocated: amounts(status.allocated),
+    "Of that, offered": amounts(status.offered),
     Share: percent(Number(status.dominantShare ?? 0)),
     Tasks: taskCounts(status),
   }),
@@ -261,7 +262,7 @@ export function to(type, namespace, name) {
 
 /** @param {{reason?: string, message?: string}} status */
 function reasonOf({ reason, message }) {
-  return plain(withoutEscapes([reason, message].filter(Boolean).join(": ")));
+  return plain(withLocalTimes(withoutEscapes([reason, message].filter(Boolean).join(": "))));
 }
 
 /** @param {unknown} value */

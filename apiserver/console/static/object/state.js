@@ -27,7 +27,8 @@ export function conditionsOf({ status }) {
 export function stateBadges(type, object, health) {
   const { metadata, spec, status } = object;
   const states = [
-    status?.state ?? status?.phase ?? (!health && conditionState(object)),
+    (isUnreachable(object) && "Unreachable") ||
+      (status?.state ?? status?.phase ?? (!health && conditionState(object))),
     ...(type.id === "pods" ? waitingReasons(status) : []),
     spec?.unschedulable && "Cordoned",
     type.id === "deployments.apps" && spec.paused && "Paused",
@@ -39,6 +40,18 @@ export function stateBadges(type, object, health) {
     health && healthBadge(health),
     own.map((state) => badge(state, health ? "neutral" : undefined)),
   ];
+}
+
+/**
+ * Whether a task or a Pod is on an agent that sends no heartbeats. A Pod's phase and its containers
+ * then stay as they were last reported.
+ * @param {ApiObject} object
+ */
+export function isUnreachable(object) {
+  if (object.kind === "Task") return object.status?.state === "Unreachable";
+  return (
+    object.kind === "Pod" && conditionsOf(object).some(({ reason }) => reason === "NodeNotReady")
+  );
 }
 
 /**

@@ -3,7 +3,7 @@
 import { may } from "../cluster/access.js";
 import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
-import { withoutEscapes } from "../format.js";
+import { withLocalTimes, withoutEscapes } from "../format.js";
 import { card, since } from "../widgets.js";
 import { conditionsOf } from "./state.js";
 
@@ -69,7 +69,7 @@ function item({ time, title, detail, count = 1, tone }) {
       count > 1 && h("span", { class: "muted" }, `×${count}`),
       h("span", { class: "muted push" }, since(time), " ago"),
     ),
-    detail && h("p", { class: "muted" }, text(withoutEscapes(detail))),
+    detail && h("p", { class: "muted" }, text(withLocalTimes(withoutEscapes(detail)))),
   );
 }
 

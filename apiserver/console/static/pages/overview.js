@@ -65,7 +65,7 @@ export function overviewPage({ namespace }, signal) {
     if (message.waiting) update(sections.waiting.body, waitingList(message.waiting));
     if (message.events) update(sections.events.body, eventList(message.events));
     if (message.replicas) update(sections.replicas.body, replicaTable(message.replicas));
-    update(numbers, headline(overview.agents && agents, overview.tasks, namespace));
+    update(numbers, headline(overview.agents && agents, overview, namespace));
   }
 
   const path = `/apis/stoa.dev/v1/overview${query({ watch: "true", namespace })}`;

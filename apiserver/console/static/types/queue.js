@@ -33,6 +33,9 @@
  * @property {string} name
  * @property {Record<string, string | number>} capacity What is allocatable.
  * @property {boolean} unschedulable It is not ready, or is cordoned or draining.
+ * @property {"Unreachable" | "Registering" | "Drained" | "Draining" | "Cordoned" | "Ready"} state
+ * @property {Record<string, string | number>} [offered] What open offers hold. During an upgrade, an
+ *   older server may respond without it.
  * @property {TimelineSpan[]} spans By type and then by end. At most 128, and 4,000 of all agents.
  * @property {number} omitted The number of further spans.
  * @property {TimelineSum[]} omittedSums What those request.

@@ -91,8 +91,8 @@
  */
 
 /**
- * The first that applies: `Unreachable`, `Registering`, `Draining`, `Cordoned`, a problem that a
- * condition reports, such as `DiskPressure`, or `Ready`.
+ * The first that applies: `Unreachable`, `Registering`, `Drained`, `Draining`, `Cordoned`, a problem
+ * that a condition reports, such as `DiskPressure`, or `Ready`.
  * @typedef {string} AgentState
  */
 
@@ -102,11 +102,15 @@
  * @property {string} name Dots denote nesting: `eng.batch` is a child of `eng`.
  * @property {number} weight
  * @property {number} share What the pool and its descendants hold.
- * @property {number} entitlement The part of its parent's entitlement that its weight gives it among
+ * @property {number} offeredShare The part of `share` that is only offered to their frameworks.
+ * @property {number} entitlement Its part of its parent's entitlement, by the weights and limits of
  *   the siblings that have tasks. For an idle pool: what it would have with a task.
  * @property {number} guarantee 0 if it has none.
- * @property {number | null} limit The share at which its tightest limit stops it.
+ * @property {number | null} limit The share at which its tightest limit stops it, with its present
+ *   mix of resources.
  * @property {Record<string, string | number>} allocated Quantities, as in the pool's status.
+ * @property {Record<string, string | number>} [offered] The part of `allocated` in outstanding
+ *   offers. During an upgrade, an older server may respond without it.
  * @property {Record<string, string | number>} guarantees
  * @property {Record<string, string | number>} limits
  * @property {number} running

@@ -91,6 +91,7 @@
  * @property {number} weight
  * @property {number} share The dominant share of the cluster, from 0 to 1.
  * @property {number} fairShare Its part, by weight, of the resources in use, capped by its demand.
+ * @property {number} entitlement As in the overview.
  */
 
 /**

@@ -53,19 +53,28 @@ export class AgentSet {
   }
 
   /**
-   * Sums a resource over the agents that can be reached.
+   * Sums a resource. Unreachable agents count too, as they do in the pools' shares.
    * @param {Resource} resource
-   * @returns {Allocation}
+   * @returns {Allocation & {unreachable: number}}
    */
   sum(resource) {
-    const sum = { used: 0, total: 0 };
+    const sum = { used: 0, total: 0, unreachable: 0 };
     for (const agent of this.sorted) {
-      if (agent.state === "Unreachable") continue;
       sum.used += agent[resource].used;
       sum.total += agent[resource].total;
+      if (agent.state === "Unreachable") sum.unreachable += agent[resource].total;
     }
     return sum;
   }
+}
+
+/**
+ * `3` or `1.5 GiB`.
+ * @param {Resource} resource
+ * @param {number} amount
+ */
+export function describeAmount(resource, amount) {
+  return (resource === "mem" ? bytes : number)(amount);
 }
 
 /**
@@ -74,8 +83,7 @@ export class AgentSet {
  * @param {Allocation} allocation
  */
 export function describeAllocation(resource, { used, total }) {
-  const format = resource === "mem" ? bytes : number;
-  return `${format(used)} of ${format(total)}`;
+  return `${describeAmount(resource, used)} of ${describeAmount(resource, total)}`;
 }
 
 /**
@@ -85,7 +93,7 @@ export function describeAllocation(resource, { used, total }) {
  */
 export function describeUse({ use }, resource) {
   const amount = use?.[resource];
-  return amount === undefined ? "" : `${(resource === "mem" ? bytes : number)(amount)} used`;
+  return amount === undefined ? "" : `${describeAmount(resource, amount)} used`;
 }
 
 /**

@@ -1,24 +1,24 @@
 // The overview's headline numbers.
 
 import { h } from "../../dom.js";
-import { number, percent } from "../../format.js";
+import { number, parseQuantity, percent } from "../../format.js";
 import { listLink } from "../../router.js";
 import { bar } from "../../widgets.js";
-import { describeAllocation, RESOURCES } from "./agent_set.js";
+import { describeAllocation, describeAmount, RESOURCES } from "./agent_set.js";
 
 /** @typedef {import("./agent_set.js").AgentSet} AgentSet */
 
 /**
  * The numbers of the sections that are not withheld.
  * @param {AgentSet | undefined} agents
- * @param {Record<string, number> | undefined} tasks by state
+ * @param {import("../../types/views.js").Overview} overview
  * @param {string} namespace
  */
-export function headline(agents, tasks, namespace) {
+export function headline(agents, { tasks, pools = [] }, namespace) {
   return [
     agents && agentNumbers(agents),
     tasks && taskNumbers(tasks, namespace),
-    agents && allocationNumbers(agents),
+    agents && allocationNumbers(agents, pools),
   ];
 }
 
@@ -55,14 +55,25 @@ function taskNumbers(tasks, namespace) {
   ];
 }
 
-/** @param {AgentSet} agents */
-function allocationNumbers(agents) {
+/**
+ * @param {AgentSet} agents
+ * @param {import("../../types/views.js").PoolShare[]} pools
+ */
+function allocationNumbers(agents, pools) {
+  // A pool's amounts include those of its descendants.
+  const roots = pools.filter(({ name }) => !name.includes("."));
   return RESOURCES.map(([resource, label]) => {
     const sum = agents.sum(resource);
     if (sum.total === 0) return null;
     const [title, fraction] = [`${label} allocated`, sum.used / sum.total];
     const value = [percent(fraction), bar(fraction, title)];
-    return stat(title, value, describeAllocation(resource, sum));
+    const offered = roots.reduce((all, pool) => all + parseQuantity(pool.offered?.[resource]), 0);
+    const detail = [
+      describeAllocation(resource, sum),
+      offered > 0 && `${describeAmount(resource, offered)} offered`,
+      sum.unreachable > 0 && `${describeAmount(resource, sum.unreachable)} unreachable`,
+    ];
+    return stat(title, value, detail.filter(Boolean).join(" · "));
   });
 }
 

@@ -24,7 +24,7 @@ export function poolTree(pools) {
   const rows = shown.map((pool) => [
     poolName(pool.name, names),
     number(pool.weight),
-    h("div", { class: "share" }, shareBar(pool, scale), percent(pool.share)),
+    shareCell(pool, scale),
     pool.running + pool.waiting > 0
       ? percent(pool.entitlement)
       : h("span", { class: "muted", title: "If it had tasks" }, `(${percent(pool.entitlement)})`),
@@ -57,15 +57,27 @@ function poolName(name, names) {
  * @param {PoolShare} pool
  * @param {number} scale the share at the end of the bar
  */
-function shareBar({ share, entitlement, guarantee, limit }, scale) {
+function shareCell(pool, scale) {
+  const offered =
+    pool.offeredShare > 0 &&
+    h("small", { class: "muted" }, `${percent(pool.offeredShare)} offered`);
+  return h("div", { class: "share" }, shareBar(pool, scale), percent(pool.share), offered);
+}
+
+/**
+ * @param {PoolShare} pool
+ * @param {number} scale the share at the end of the bar
+ */
+function shareBar({ share, offeredShare, entitlement, guarantee, limit }, scale) {
   /** @type {(name: string, fraction: number) => HTMLElement} */
   const part = (name, fraction) =>
     h("i", { class: name, style: { "--to": `${Math.min(fraction / scale, 1) * 100}%` } });
   return h(
     "div",
     { class: "share-bar", title: limit !== null && `Limit: ${percent(limit)}` },
-    part("above", share),
-    part("held", Math.min(share, Math.max(entitlement, guarantee))),
+    offeredShare > 0 && part("offered", share),
+    part("above", share - offeredShare),
+    part("held", Math.min(share - offeredShare, Math.max(entitlement, guarantee))),
     guarantee > 0 && part("guarantee", guarantee),
     part("entitlement", entitlement),
     limit !== null && limit <= scale && part("limit", limit),
@@ -77,6 +89,7 @@ function legend(more) {
   const entries = Object.entries({
     held: "Share",
     above: "Above entitlement",
+    offered: "Offered",
     entitlement: "Entitlement",
     guarantee: "Guarantee",
     limit: "Limit",

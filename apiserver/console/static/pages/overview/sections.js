@@ -1,7 +1,7 @@
 // The overview's lists: waiting tasks, recent events and replicas.
 
 import { h, text } from "../../dom.js";
-import { count, number, withoutEscapes } from "../../format.js";
+import { count, number, withLocalTimes, withoutEscapes } from "../../format.js";
 import { objectLink, referenceLink } from "../../router.js";
 import { badge, emptyState, since, table } from "../../widgets.js";
 
@@ -33,7 +33,7 @@ function waitingGroup(group) {
       h("strong", null, count(group.count, "task")),
       h("span", { class: "muted push" }, "oldest ", since(group.since)),
     ),
-    group.summary && h("p", null, text(group.summary)),
+    group.summary && h("p", null, text(withLocalTimes(group.summary))),
     h("div", { class: "row muted" }, examples, others > 0 && `and ${number(others)} more`),
   );
 }
@@ -51,7 +51,7 @@ export function eventList(events) {
         { class: "row" },
         badge(reason, type === "Warning" ? "warn" : "neutral"),
         h("a", { href }, text(`${object.kind.toLowerCase()}/${object.name}`)),
-        text(withoutEscapes(message)),
+        text(withLocalTimes(withoutEscapes(message))),
       ),
       h("span", { class: "muted" }, times > 1 && `${number(times)}× · `, since(time)),
     );

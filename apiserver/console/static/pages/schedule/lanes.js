@@ -1,10 +1,10 @@
 // The schedule's chart: a lane for each agent, below their sum and the time axis.
 
 import { h, text } from "../../dom.js";
-import { count, percent, quantity } from "../../format.js";
+import { count, parseQuantity, percent, quantity } from "../../format.js";
 import { timeAxis } from "./axis.js";
 import { blockTable, drawBlock, legend } from "./blocks.js";
-import { layOut, takesCapacity } from "./layout.js";
+import { layOut } from "./layout.js";
 import { totalAreas } from "./total.js";
 
 /** @typedef {import("./axis.js").TimeAxis} TimeAxis */
@@ -93,12 +93,13 @@ function gridLines(axis) {
  */
 function totalRow(lanes, capacity, axis, resource) {
   const blocks = lanes.flatMap((lane) => lane.blocks);
-  const present = blocks.filter((block) => takesCapacity(block) && block.from === axis.now);
-  const used = present.reduce((sum, { amount }) => sum + amount, 0);
+  const parts = Object.entries(presentAmounts(lanes, axis.now, resource))
+    .filter(([label, amount]) => label === "allocated" || amount > 0)
+    .map(([label, amount]) => h("small", null, `${percent(amount / capacity)} ${label}`));
   const name = [
     h("b", null, count(lanes.length, "agent")),
     h("small", null, quantity(resource, capacity)),
-    h("small", null, `${percent(used / capacity)} allocated`),
+    parts,
   ];
   return h(
     "div",
@@ -109,17 +110,39 @@ function totalRow(lanes, capacity, axis, resource) {
 }
 
 /**
+ * As on the overview, only what tasks request is allocated. They may run within a reservation.
+ * @param {Lane[]} lanes
+ * @param {number} now
+ * @param {string} resource
+ */
+function presentAmounts(lanes, now, resource) {
+  const present = lanes.flatMap((lane) => lane.blocks).filter(({ from }) => from === now);
+  /** @param {string} type */
+  const sum = (type) =>
+    present.reduce((all, { work, amount }) => all + (work.type === type ? amount : 0), 0);
+  const offered = lanes.reduce(
+    (all, { agent }) => all + parseQuantity(agent.offered?.[resource]),
+    0,
+  );
+  return { allocated: sum("Running"), reserved: sum("Reserved"), offered };
+}
+
+/**
  * @param {Lane} lane
  * @param {number} heightPx
  * @param {TimeAxis} axis
  * @param {ChartView} view
  */
 function laneRow(lane, heightPx, axis, { resource, opened, open }) {
-  const { name, unschedulable } = lane.agent;
+  const { name, unschedulable, state, offered = {} } = lane.agent;
   const isOpen = name === opened;
   const height = isOpen ? LANE_PX_MAX : Math.max(Math.round(heightPx), LANE_PX_MIN);
   const isLow = height < TWO_LINES_PX;
-  const facts = [quantity(resource, lane.capacity), ...(unschedulable ? ["unschedulable"] : [])];
+  const facts = [
+    quantity(resource, lane.capacity),
+    ...(unschedulable ? [state] : []),
+    ...(offered[resource] ? [`${quantity(resource, offered[resource])} offered`] : []),
+  ];
   const props = {
     type: "button",
     class: "lane-name",

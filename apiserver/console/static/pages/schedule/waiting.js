@@ -1,7 +1,7 @@
 // The work that waits: the list that `stoa queue` prints.
 
 import { h, text } from "../../dom.js";
-import { number } from "../../format.js";
+import { number, withLocalTimes } from "../../format.js";
 import { badge, emptyState, since, table } from "../../widgets.js";
 import { relativeTime, requestText, workLink } from "./cells.js";
 
@@ -31,7 +31,7 @@ export function waitingWork({ time, items, omitted }, shownNamespace) {
     text(item.pool),
     requestText(item.request),
     since(item.since),
-    [badge(item.cause, TONES[item.cause] ?? "warn"), " ", text(item.message)],
+    [badge(item.cause, TONES[item.cause] ?? "warn"), " ", text(withLocalTimes(item.message))],
     item.expectedStart
       ? relativeTime(item.expectedStart, Date.parse(time))
       : h("span", { class: "muted" }, "unknown"),
