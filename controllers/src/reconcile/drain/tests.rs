@@ -1,6 +1,7 @@
 //! Tests when drains start and end, and what happens to the tasks.
 
 use serde_json::{Value, json};
+use stoa_manifests::duration::Span;
 use stoa_manifests::kinds::{self, Afterwards};
 
 use super::decision::{DrainBlocker, DrainDecision, decide};
