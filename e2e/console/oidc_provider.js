@@ -13,18 +13,37 @@ import { button } from "./locators.js";
  * @property {number} port 0 picks a free one
  * @property {() => string} redirectUri is called at the first request
  * @property {string} [secret] of the client `stoa`
- * @property {number} [tokenSeconds]
  */
 
 /**
+ * @typedef {object} ProviderAccount
+ * @property {string[]} [groups] beside `developers`
+ * @property {number} [tokenSeconds] the lifetime of its next ID token
+ * @property {boolean} [isRemoved]
+ */
+
+/** In base64 that is 4 KiB, which is more than Entra's refresh tokens have. */
+const REFRESH_TOKEN_BITS = 4096 * 6;
+
+/**
  * Every name can sign in with any password. It gets an address at example.com, and the group `developers`.
+ * The provider is strict: it gives a refresh token only for `offline_access` with `prompt=consent`.
  * @param {ProviderOptions} options
  */
-export async function startProvider({ tls, host, port, redirectUri, secret, tokenSeconds = 3600 }) {
-  /** The accounts that no longer exist. @type {Set<string>} */
-  const removed = new Set();
-  const counts = { refreshes: 0 };
-  const server = createServer(tls).listen(port, host);
+export async function startProvider({ tls, host, port, redirectUri, secret }) {
+  /** What is special about an account. @type {Map<string, ProviderAccount>} */
+  const accounts = new Map();
+  const state = {
+    /** Whether it responds with 503. */
+    isDown: false,
+    refreshes: 0,
+    /** The latest ID token that it has issued. */
+    idToken: "",
+    /** The accounts whose refresh tokens were revoked. @type {string[]} */
+    revoked: [],
+  };
+  // By default an idle connection closes after 5 s, which is when a short token is renewed over it.
+  const server = createServer({ ...tls, keepAliveTimeout: 0 }).listen(port, host);
   await once(server, "listening");
   const issuer = `https://${host}:${/** @type {any} */ (server.address()).port}`;
 
@@ -41,29 +60,38 @@ export async function startProvider({ tls, host, port, redirectUri, secret, toke
       claims: { openid: ["sub"], email: ["email"], groups: ["groups"] },
       conformIdTokenClaims: false,
       pkce: { required: () => true },
-      issueRefreshToken: () => true,
+      features: { revocation: { enabled: true } },
+      formats: {
+        bitsOfOpaqueRandomness: (_context, token) =>
+          token.kind === "RefreshToken" ? REFRESH_TOKEN_BITS : 256,
+      },
       // A refresh token that is used twice then ends the whole grant.
       rotateRefreshToken: true,
-      ttl: { IdToken: tokenSeconds },
-      findAccount: (_context, sub) =>
-        removed.has(sub)
-          ? undefined
-          : {
-              accountId: sub,
-              claims: () => ({ sub, email: `${sub}@example.com`, groups: ["developers"] }),
-            },
+      ttl: {
+        IdToken: ({ oidc }) => accounts.get(oidc.account?.accountId ?? "")?.tokenSeconds ?? 3600,
+      },
+      findAccount: (_context, sub) => {
+        const { groups = [], isRemoved } = accounts.get(sub) ?? {};
+        const claims = { sub, email: `${sub}@example.com`, groups: [...groups, "developers"] };
+        return isRemoved ? undefined : { accountId: sub, claims: () => claims };
+      },
     });
-    provider.on("refresh_token.consumed", () => counts.refreshes++);
+    provider.on("grant.success", ({ body }) => {
+      state.idToken = /** @type {{id_token: string}} */ (body).id_token;
+    });
+    provider.on("refresh_token.consumed", () => state.refreshes++);
+    provider.on("refresh_token.destroyed", ({ accountId }) => state.revoked.push(accountId));
     return provider.callback();
   };
   /** @type {ReturnType<typeof create> | undefined} */
   let handle;
   server.on("request", (request, response) => {
+    if (state.isDown) return void response.writeHead(503).end();
     handle ??= create();
     void handle(request, response);
   });
   const stop = () => server.close().closeAllConnections();
-  return { issuer, removed, counts, stop };
+  return { issuer, accounts, state, stop };
 }
 
 /**

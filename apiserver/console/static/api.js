@@ -58,13 +58,17 @@ export function keepRenewed(signal) {
 }
 
 /**
+ * Starts a session. The server then ends the one that this browser had.
  * @param {{code: string} | {token: string} | {oidc: import("./api/oidc.js").OidcCode}} body a link's
  *   code, a bearer token, or the provider's code
  */
 export async function signIn(body) {
-  const init = { method: "POST", headers: { "content-type": "application/json" } };
+  const headers = {
+    "content-type": "application/json",
+    "stoa-replaced-session-key": localStorage.getItem(KEY_NAME) ?? "",
+  };
   const sent = withDeadline((signal) =>
-    fetch(SESSION_PATH, { ...init, body: JSON.stringify(body), signal }),
+    fetch(SESSION_PATH, { method: "POST", headers, body: JSON.stringify(body), signal }),
   );
   const response = await sent.catch(() => noResponse(null));
   if (!response.ok) throw await failure(response);

@@ -6,6 +6,8 @@ import { h, update } from "./dom.js";
 import { currentRoute } from "./router.js";
 import { errorState } from "./widgets.js";
 
+const PROVIDER_RETRY_MS = 2000;
+
 /**
  * Why the last attempt failed. The page is built again when an earlier session turns out to be over.
  * @type {unknown}
@@ -18,7 +20,8 @@ let refusal = null;
  */
 export async function loginPage({ onSignedIn }, signal) {
   // The button is there from the start, so that it does not move the form.
-  const singleSignOn = await oidcProvider().then(providerButton, errorState);
+  const singleSignOn = h("div", { class: "contents" });
+  await showProvider(singleSignOn, signal);
   signal.throwIfAborted();
   const { segments, params } = currentRoute();
   const isLoginRoute = segments[0] === "login";
@@ -71,6 +74,22 @@ export async function loginPage({ onSignedIn }, signal) {
   if (code) void attempt(() => ({ code }));
   else if (isReturning) void attempt(() => ({ oidc: takeOidcResponse() }));
   return page;
+}
+
+/**
+ * Shows the provider's button. While the provider does not respond, shows why and keeps asking.
+ * @param {HTMLElement} parent
+ * @param {AbortSignal} signal
+ */
+async function showProvider(parent, signal) {
+  try {
+    update(parent, providerButton(await oidcProvider(signal)));
+  } catch (error) {
+    if (signal.aborted) return;
+    // A screen reader would announce each new alert.
+    if (!parent.hasChildNodes()) update(parent, errorState(error));
+    setTimeout(showProvider, PROVIDER_RETRY_MS, parent, signal);
+  }
 }
 
 /** @param {import("./api/oidc.js").OidcProvider | null} provider */

@@ -32,13 +32,22 @@ pageTest(
   },
 );
 
-adminTest("signing out ends the session in every tab", async (page) => {
+adminTest("signing out ends the sessions of every tab and every link", async (page) => {
+  const sessionName = () =>
+    page.evaluate(() => localStorage.getItem("stoa-session-key")?.split(".")[0] ?? "");
+  const first = await sessionName();
   const other = await page.context().newPage();
-  await other.goto(`${cluster.url}#/tasks`);
-  await link(other, "internal").waitFor();
+  await other.goto(await cluster.newLink());
+  await heading(other, "Overview").waitFor();
+  await becomes(async () => ["", first].includes(await sessionName()), false);
+  const second = await sessionName();
+
+  // The first tab builds its page again for the new session.
+  await page.reload();
   await button(page, /^Account/).click();
   await button(page, "Sign out").click();
   for (const tab of [page, other]) await heading(tab, "Sign in to Stoa").waitFor();
+  assert.doesNotMatch(await cluster.stoa(["console", "--list"]), new RegExp(`${first}|${second}`));
 });
 
 adminTest("revoking a session signs an idle page out", async (page) => {

@@ -1,4 +1,5 @@
 // Signing in at a real OpenID Connect provider, under a name that has the company's certificate.
+// It also covers the end of a session, and of its terminal.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -6,8 +7,8 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after } from "node:test";
-import { becomes, FRAMEWORK, startFixtureWith, task } from "../fixture.js";
-import { heading, link, shows } from "../locators.js";
+import { becomes, FRAMEWORK, podSpec, startFixtureWith, task } from "../fixture.js";
+import { button, go, heading, link, open, shows } from "../locators.js";
 import { browserFlags, signInAtProvider, startProvider } from "../oidc_provider.js";
 
 const SECRET = "a secret+with/odd:characters";
@@ -32,7 +33,6 @@ const provider = await startProvider({
   port: 0,
   redirectUri: consoleUrl,
   secret: SECRET,
-  tokenSeconds: 10,
 });
 after(() => {
   provider.stop();
@@ -70,12 +70,56 @@ function statusCodes(page) {
   });
 }
 
+/** @param {string} user */
+async function sessionCount(user) {
+  const lines = (await cluster.stoa(["console", "--list"])).split("\n");
+  return lines.filter((line) => line.includes(`${user}@example.com`)).length;
+}
+
+/**
+ * Runs `stoa console` with a token.
+ * @param {string} token
+ */
+function linkOf(token) {
+  const file = join(dir, "kubeconfig");
+  const server = { server: cluster.server, "insecure-skip-tls-verify": true };
+  const config = {
+    "current-context": "own",
+    contexts: [{ name: "own", context: { cluster: "own", user: "own" } }],
+    clusters: [{ name: "own", cluster: server }],
+    users: [{ name: "own", user: { token } }],
+  };
+  writeFileSync(file, JSON.stringify(config), { mode: 0o600 });
+  return cluster.stoa(["console", "--no-open", "--kubeconfig", file]);
+}
+
+/** @type {(page: import("playwright-core").Page, line: string, output: string) => Promise<void>} */
+async function type(page, line, output) {
+  await page.keyboard.insertText(line);
+  await page.keyboard.press("Enter");
+  await shows(page.getByRole("group", { name: "Terminal" }), output);
+}
+
+// This is the first test, because a server remembers a provider that has once responded.
+pageTest("the sign-in page offers a provider that was down when it opened", async (page) => {
+  provider.state.isDown = true;
+  try {
+    await page.goto(consoleUrl());
+    await shows(page.getByRole("alert"), "cannot reach the OIDC provider");
+  } finally {
+    provider.state.isDown = false;
+  }
+  await button(page, /^Sign in with /).waitFor();
+  assert.equal(await page.getByRole("alert").count(), 0);
+});
+
 pageTest("a user returns to her page, and stays until the provider drops her", async (page) => {
+  provider.accounts.set("ann", { tokenSeconds: 10 });
   await page.goto(`${consoleUrl()}#/tasks`);
   await signInAtProvider(page, "ann");
   await link(page, "first").waitFor();
   assert.equal(page.url(), `${consoleUrl()}#/tasks`);
-  assert.match(await cluster.stoa(["console", "--list"]), /ann@example\.com/);
+  assert.equal(await sessionCount("ann"), 1);
   const stored = await page.evaluate(() => JSON.stringify([localStorage, sessionStorage]));
   assert.doesNotMatch(stored, /eyJ|verifier/);
 
@@ -83,14 +127,80 @@ pageTest("a user returns to her page, and stays until the provider drops her", a
   const seen = new Set();
   await becomes(async () => {
     for (const code of await statusCodes(page)) seen.add(code);
-    return provider.counts.refreshes >= 3;
+    return provider.state.refreshes >= 3;
   }, true);
   assert.deepEqual([...seen], [200]);
   await cluster.apply(task("second", "true"));
   await link(page, "second").waitFor();
 
-  provider.removed.add("ann");
+  provider.accounts.set("ann", { isRemoved: true });
   await heading(page, "Sign in to Stoa").waitFor();
+  await page.getByRole("alert").waitFor();
+});
+
+pageTest("a user with 200 groups signs in, and signing out revokes her token", async (page) => {
+  const groups = Array.from(
+    { length: 199 },
+    () => `CN=${crypto.randomUUID()},OU=Groups,DC=example`,
+  );
+  provider.accounts.set("eve", { groups });
+  await page.goto(`${consoleUrl()}#/tasks`);
+  await signInAtProvider(page, "eve");
+  await link(page, "first").waitFor();
+
+  // The provider has one grant for both sign-ins, and would revoke both tokens at once.
+  await go(page, "#/login");
+  await button(page, /^Sign in with /).click();
+  await button(page, "Continue").click();
+  await button(page, /^Account/).click();
+  assert.equal(await sessionCount("eve"), 1);
+  assert.deepEqual(provider.state.revoked, []);
+
+  await button(page, "Sign out").click();
+  await heading(page, "Sign in to Stoa").waitFor();
+  await becomes(async () => provider.state.revoked, ["eve"]);
+  assert.equal(await sessionCount("eve"), 0);
+
+  await go(page, new URL(await linkOf(provider.state.idToken)).hash);
+  await button(page, /^Account.*eve@example\.com/).waitFor();
+});
+
+pageTest("a terminal is hung up when its user leaves it, or her session ends", async (page) => {
+  await cluster.stoa(["create", "tenant", "lab", "--user", "joe@example.com"]);
+  const metadata = { name: "work", namespace: "lab" };
+  await cluster.apply({
+    apiVersion: "v1",
+    kind: "Pod",
+    metadata,
+    spec: podSpec("exec sleep 3600"),
+  });
+  await cluster.stoa(["wait", "-n", "lab", "pod/work", "--for=condition=Ready", "--timeout=100s"]);
+  const inPod = (/** @type {string} */ script) =>
+    cluster.stoa(["exec", "-n", "lab", "work", "--", "sh", "-c", `touch ends; ${script}`]);
+  const job = (/** @type {string} */ name) =>
+    `sh -c 'trap "echo ${name} >> ends; exit" HUP; echo waits-$?; sleep 3600 & wait'`;
+  const terminal = "#/pods/lab/work?tab=terminal";
+
+  await page.goto(consoleUrl() + terminal);
+  await signInAtProvider(page, "joe");
+  await shows(page.getByRole("status"), "Connected");
+  const kept = "echo up-$?; until [ -e go ]; do sleep 0.2; done; echo kept >> ends";
+  await type(page, `nohup sh -c '${kept}' > out & until grep up out; do sleep 0.2; done`, "up-0");
+  await type(page, job("left"), "waits-0");
+  await link(page, "Logs").click();
+  await becomes(() => inPod("cat ends"), "left");
+  await becomes(() => inPod("touch go; cat ends"), "left\nkept");
+
+  await open(page, terminal, "Connected");
+  await page.getByLabel("Command").fill(job("revoked").slice(0, -1));
+  await button(page, "Start again").click();
+  await shows(page.getByRole("main"), "has a ' that is not closed");
+  await page.getByLabel("Command").fill(job("revoked"));
+  await button(page, "Start again").click();
+  await shows(page.getByRole("group", { name: "Terminal" }), "waits-0");
+  await cluster.stoa(["auth", "revoke", "--user", "joe@example.com"]);
+  await heading(page, "Sign in to Stoa").waitFor();
+  await becomes(() => inPod("tail -1 ends"), "revoked");
 });
 
 pageTest("a response that this tab has not asked for signs nobody in", async (page) => {

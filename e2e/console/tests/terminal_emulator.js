@@ -1,7 +1,8 @@
-// The terminal's emulator and its keys, without a browser.
+// The terminal's emulator, its keys and its command line, without a browser.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { splitCommandLine } from "../../../apiserver/console/static/terminal/command_line.js";
 import { TerminalEmulator } from "../../../apiserver/console/static/terminal/emulator.js";
 import { keyInput, pasteInput } from "../../../apiserver/console/static/terminal/keys.js";
 
@@ -117,4 +118,19 @@ test("keys and pasted text", () => {
   assert.equal(input("V", { ctrlKey: true, shiftKey: true }), undefined);
   assert.equal(input("@", { ctrlKey: true, altKey: true }), undefined);
   assert.equal(pasteInput("a\x1b[201~\nb", true), "\x1b[200~a[201~\rb\x1b[201~");
+});
+
+test("a command line is split as a shell does, without expansion", () => {
+  for (const [line, ...words] of [
+    [" \t"],
+    [" top  -d 1 ", "top", "-d", "1"],
+    [`sh -c 'echo "$HOME"  \\'`, "sh", "-c", 'echo "$HOME"  \\'],
+    [String.raw`"it's \"a\" \$b \\ \n"`, String.raw`it's "a" $b \ \n`],
+    [String.raw`a\ b --c="d e"'f' '' "" \' *😀`, "a b", "--c=d ef", "", "", "'", "*😀"],
+  ]) {
+    assert.deepEqual(splitCommandLine(line), words, line);
+  }
+  for (const line of ["echo it's", 'a "b\\"', "a\\"]) {
+    assert.throws(() => splitCommandLine(line), SyntaxError, line);
+  }
 });

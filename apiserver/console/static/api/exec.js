@@ -10,7 +10,7 @@ const MESSAGE_BYTES_MAX = 16384;
 
 /**
  * `ended` resolves with the exit code, and rejects if the command did not start or the connection
- * was lost. The agent kills the command when the signal aborts.
+ * was lost. The agent hangs up the terminal when the signal aborts.
  * @param {string} path with the query
  * @param {{onOpen: () => void, onOutput: (output: string) => void}} listeners
  * @param {AbortSignal} signal

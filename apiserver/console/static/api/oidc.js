@@ -2,7 +2,13 @@
 
 import { ApiError, get } from "./request.js";
 
-/** @typedef {{endpoint: string, clientId: string, scope: string}} OidcProvider */
+/**
+ * @typedef {object} OidcProvider
+ * @property {string} endpoint
+ * @property {string} clientId
+ * @property {string} scope
+ * @property {string[][]} [params] further query parameters, as names and values
+ */
 
 /** @typedef {{code: string, verifier: string, redirectUri: string}} OidcCode */
 
@@ -11,22 +17,27 @@ const ATTEMPT_KEY = "stoa-oidc-attempt";
 
 const REDIRECT_URI = `${location.origin}/console/`;
 
-/** @returns {Promise<OidcProvider | null>} */
-export function oidcProvider() {
-  return get("/console/oidc");
+/**
+ * @param {AbortSignal} signal
+ * @returns {Promise<OidcProvider | null>}
+ */
+export function oidcProvider(signal) {
+  return get("/console/oidc", signal);
 }
 
 /**
  * Leaves for the provider's page.
  * @param {OidcProvider} provider
  */
-export async function startOidc({ endpoint, clientId, scope }) {
+export async function startOidc({ endpoint, clientId, scope, params: further = [] }) {
   const [state, verifier] = [randomText(), randomText()];
   const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(verifier));
   const challenge = base64Url(new Uint8Array(hash));
   sessionStorage.setItem(ATTEMPT_KEY, JSON.stringify({ state, verifier, route: location.hash }));
   const url = new URL(endpoint);
+  // The later ones win, so no flag can replace the state or the challenge.
   const params = [
+    ...further,
     ["response_type", "code"],
     ["client_id", clientId],
     ["redirect_uri", REDIRECT_URI],

@@ -5,6 +5,7 @@ import { denial, EXEC } from "../cluster/access.js";
 import { h, text, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
 import { currentRoute, replaceParams } from "../router.js";
+import { splitCommandLine } from "../terminal/command_line.js";
 import { terminalView } from "../terminal/view.js";
 import { errorState, notice, select } from "../widgets.js";
 import { containersOf, defaultContainer } from "./containers.js";
@@ -35,9 +36,16 @@ export async function terminalTab(live, signal) {
     return named ?? defaultContainer(live.object, all);
   };
   const connect = () => {
-    const words = command.value.split(/\s+/).filter(Boolean);
-    const target = { container: chosen(), command: words.length > 0 ? words : SHELL };
-    if (!signal.aborted) body.replaceChildren(...session(live, target, nextSession()));
+    if (signal.aborted) return;
+    const sessionSignal = nextSession();
+    try {
+      const words = splitCommandLine(command.value);
+      const target = { container: chosen(), command: words.length > 0 ? words : SHELL };
+      body.replaceChildren(...session(live, target, sessionSignal));
+    } catch (error) {
+      if (!(error instanceof SyntaxError)) throw error;
+      body.replaceChildren(notice("warn", error.message));
+    }
   };
   const choose = (/** @type {string} */ container) => {
     replaceParams({ container });
@@ -85,7 +93,7 @@ function session(live, { container, command }, signal) {
   const onOpen = () => {
     process.resize(view.screen);
     view.focus();
-    update(footer, "Connected. Leaving this tab ends the command. Ctrl+Shift+V pastes.");
+    update(footer, "Connected. Leaving this tab hangs up the terminal. Ctrl+Shift+V pastes.");
   };
   const params = new URLSearchParams([
     ...["stdin", "stdout", "tty"].map((flag) => [flag, "true"]),
