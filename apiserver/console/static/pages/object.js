@@ -85,7 +85,7 @@ function tabbed(live, scope, signal) {
   const nextTab = restartable(signal);
   let shown = "";
   followParams(signal, async ({ tab: wanted }) => {
-    const current = tabs.find(({ id }) => id === wanted) ?? tabs[0];
+    const current = tabs.find(({ id }) => id === wanted) ?? tabs.find(({ isOffered }) => isOffered);
     if (!current || current.id === shown) return;
     shown = current.id;
     update(
