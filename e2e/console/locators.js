@@ -78,11 +78,12 @@ export async function act(page, label, fields = {}) {
 /**
  * Presses Download, and returns the file.
  * @param {Page} page
+ * @param {Scope} [scope] has the button
  */
-export async function download(page) {
+export async function download(page, scope = page) {
   const [file] = await Promise.all([
     page.waitForEvent("download"),
-    button(page, "Download").click(),
+    button(scope, "Download").click(),
   ]);
   return { name: file.suggestedFilename(), content: readFileSync(await file.path(), "latin1") };
 }

@@ -23,6 +23,9 @@ export const PAGES = /** @type {[name: string, fragment: string, text: string | 
   ["service", "#/services/default/web", "Endpoints"],
   ["ingress", "#/ingresses/default/web", "must resolve"],
   ["framework", "#/frameworks/default/quickstart?tab=tasks", "count-words"],
+  ["array", "#/jobs/default/sweep", /Failures by host.*CommandFailed/],
+  ["array-index", "#/jobs/default/sweep?index=2", "index 2 says hello"],
+  ["array-logs", "#/jobs/default/sweep?tab=logs", "index 3 says hello"],
   ["claim", "#/persistentvolumeclaims/default/data", "pvc/data is Bound"],
   ["persistent-volume", "#/persistentvolumes/archive", "it serves"],
   ["events", "#/events?namespace=default", "Last Seen"],
@@ -71,4 +74,6 @@ export async function applyExamples(cluster) {
   await cluster.apply(...STORAGE.map((object) => ({ apiVersion: "v1", ...object })));
   await cluster.stoa(["apply", "--wait", "-f", example("quickstart.yaml")]);
   await cluster.apply(INGRESS);
+  const script = 'echo "index $JOB_COMPLETION_INDEX says hello"; [ "$JOB_COMPLETION_INDEX" != 2 ]';
+  await cluster.stoa(["run", "sweep", "-d", "--array", "1-3%1", "--", "sh", "-c", script]);
 }

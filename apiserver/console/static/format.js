@@ -123,6 +123,16 @@ export function parseSpan(span) {
 }
 
 /**
+ * `12 ms`, `1.25 s`, or else a {@link duration}.
+ * @param {number} milliseconds
+ */
+export function runTime(milliseconds) {
+  const seconds = milliseconds / 1000;
+  if (seconds < 1) return `${number(milliseconds)} ms`;
+  return seconds < 120 ? `${number(seconds)} s` : duration(seconds);
+}
+
+/**
  * The time since an RFC 3339 timestamp, as a {@link duration}; empty without one.
  * @param {string | null | undefined} timestamp
  */

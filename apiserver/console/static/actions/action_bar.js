@@ -7,6 +7,7 @@ import { cordon, drain, uncordon } from "./agent.js";
 import { resumeSchedule, runNow, suspend } from "./cron_job.js";
 import { remove } from "./delete.js";
 import { openAction } from "./dialog.js";
+import { runActions } from "./run.js";
 import { restart, resume, rollBack, scale } from "./workload.js";
 
 /** @typedef {import("./dialog.js").Action} Action */
@@ -32,13 +33,15 @@ export function actionBar(live, signal) {
 }
 
 /** @param {LiveObject} live */
-function actionsOf({ type, object: { spec }, isDeleted }) {
+function actionsOf({ type, object, isDeleted }) {
+  const { spec } = object;
   if (isDeleted) return [];
   return [
     type.subresources.includes("scale") ? scale : [],
     ROLLOUT_TYPES.includes(type.id) ? [restart, rollBack(), ...(spec.paused ? [resume] : [])] : [],
     type.id === "cronjobs.batch" ? [runNow, spec.suspend ? resumeSchedule : suspend] : [],
     type.id === "agents.stoa.dev" ? [spec?.unschedulable ? uncordon : cordon, drain] : [],
+    runActions({ type, object }),
     type.verbs.includes("delete") ? remove : [],
   ].flat();
 }

@@ -110,6 +110,8 @@ export function openDialog({ title, label, isDestructive, content, run }, signal
     await run(dialog);
     confirm.ariaDisabled = null;
   };
+  // "Cancel" beside "Cancel array" would not say which of them stops the work.
+  const dismissal = label.startsWith("Cancel") ? "Close" : "Cancel";
   /** @type {HTMLDialogElement} */
   const dialog = h(
     "dialog",
@@ -122,7 +124,7 @@ export function openDialog({ title, label, isDestructive, content, run }, signal
       h(
         "div",
         { class: "row buttons" },
-        button("Cancel", () => dialog.close(), { autofocus: isDestructive }),
+        button(dismissal, () => dialog.close(), { autofocus: isDestructive }),
         confirm,
       ),
     ),

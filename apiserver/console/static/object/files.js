@@ -31,6 +31,16 @@ const PAGE_BYTES = 65536;
  * @param {AbortSignal} signal
  */
 export function filesTab(live, signal) {
+  /** @type {FileUrl} */
+  const url = (page, params = {}) => `${live.path}/files/${page}${query(params)}`;
+  return fileBrowser({ url, attempts: () => attemptOptions(live.object) }, signal);
+}
+
+/**
+ * @param {{url: FileUrl, attempts?: () => string[][]}} sandbox `attempts` returns the options of a choice
+ * @param {AbortSignal} signal
+ */
+export function fileBrowser(sandbox, signal) {
   const nextLoad = restartable(signal);
   const [toolbar, problem] = [h("div", { class: "row toolbar" }), h("div")];
   const content = h("div", { tabindex: -1 }, loading());
@@ -38,9 +48,8 @@ export function filesTab(live, signal) {
     const { path = "/", attempt = "", offset } = currentRoute().params;
     const loadSignal = nextLoad();
     /** @type {FileUrl} */
-    const url = (page, params) =>
-      `${live.path}/files/${page}${query({ path, attempt, ...params })}`;
-    const attempts = attemptOptions(live.object);
+    const url = (page, params) => sandbox.url(page, { path, attempt, ...params });
+    const attempts = sandbox.attempts?.() ?? [];
     const choose = (/** @type {string} */ chosen) => navigateWith({ attempt: chosen });
     const showToolbar = (/** @type {import("../dom.js").Child} */ extra) =>
       update(
@@ -64,10 +73,19 @@ export function filesTab(live, signal) {
       update(content, entries ? directory(entries) : await file(url, Number(offset), loadSignal));
       if (!entries) showToolbar(button("Download", save));
     } catch (error) {
-      if (!loadSignal.aborted) update(content, errorState(error));
+      if (loadSignal.aborted) return;
+      // Most runs of an array leave no directory.
+      const hasNone = path === "/" && error instanceof ApiError && error.code === 404;
+      update(
+        content,
+        hasNone
+          ? emptyState("No files", text(error.message.replace(/^\/: /, "")))
+          : errorState(error),
+      );
     }
   };
-  followParams(signal, ({ tab }) => tab === "files" && load());
+  const ownTab = currentRoute().params.tab;
+  followParams(signal, ({ tab }) => tab === ownTab && load());
   return h("div", { class: "card objects files" }, toolbar, problem, content);
 }
 

@@ -1,6 +1,7 @@
 // The tabs that an object's page has, by the object's type.
 
 import { EXEC, isPermitted, may } from "../cluster/access.js";
+import { isArray } from "../cluster/array.js";
 import { discover, findType, knownType, shortName } from "../cluster/discovery.js";
 import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { fieldEquals } from "../cluster/watch.js";
@@ -11,6 +12,8 @@ import { h, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
 import { followParams, navigateWith } from "../router.js";
 import { errorState, select } from "../widgets.js";
+import { indexesTab } from "./array/indexes_tab.js";
+import { arrayLogsTab } from "./array/logs.js";
 import { filesTab } from "./files.js";
 import { logsTab } from "./logs.js";
 import { revisionsTab } from "./rollout.js";
@@ -59,14 +62,23 @@ export function tabsOf(live, scope) {
   const usage = { kind: type.kind, namespace, name, ...(type.kind === "Task" && { uid }) };
   const mayExec = isPermitted(live, EXEC);
   const revisions = type.id === "deployments.apps" ? "replicasets" : "controllerrevisions";
+  const mayReadRows = mayList("Tasks", namespace) && may("get", "runhistories.stoa.dev", namespace);
   return [
+    isArray(object) ? tab("Indexes", (signal) => indexesTab(live, signal), mayReadRows) : [],
     tab("Summary", (signal) => summaryTab(live, signal)),
     related(live).map(([title, only]) => list(title, namespace ?? scope, only)),
     isCustom ? tab("Children", (signal) => childrenTab(live, scope, signal)) : [],
     ROLLOUT_TYPES.includes(type.id)
       ? tab("Revisions", (signal) => revisionsTab(live, signal), mayList(revisions, namespace))
       : [],
-    WORKLOADS.includes(type.id)
+    isArray(object)
+      ? tab(
+          "Logs",
+          (signal) => arrayLogsTab(live, signal),
+          mayReadRows && may("get", "runhistories.stoa.dev/log", namespace),
+        )
+      : [],
+    WORKLOADS.includes(type.id) && !isArray(object)
       ? tab(
           "Logs",
           (signal) => workloadLogsTab(live, related(live)[0], signal),
@@ -132,7 +144,7 @@ function related({ type, object }) {
     case "replicationcontrollers":
       return [["Pods", { owner }]];
     case "jobs.batch":
-      return [[object.spec?.managedBy === "stoa.dev/array" ? "Tasks" : "Pods", { owner }]];
+      return [[isArray(object) ? "Tasks" : "Pods", { owner }]];
     case "cronjobs.batch":
       return [["Jobs", { owner }]];
     case "services":

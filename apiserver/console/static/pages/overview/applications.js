@@ -16,7 +16,7 @@ import { badge, card, emptyState, errorState, loading, table } from "../../widge
 
 /** @typedef {import("../../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../../cluster/addresses.js").Addresses} Addresses */
-/** @typedef {{plural: string, object: ApiObject, health: string | undefined}} Application */
+/** @typedef {{plural: string, object: ApiObject, health: string | undefined, completions: string | undefined}} Application */
 /** @typedef {{plural: string, kind: string, applications: Application[], isCut: boolean}} KindList */
 
 const KINDS = [
@@ -72,13 +72,21 @@ async function readKind({ api, plural, kind }, namespace, signal) {
   if (!page) return null;
 
   const healthAt = page.columnDefinitions.findIndex(isHealthColumn);
+  const completionsAt = page.columnDefinitions.findIndex(
+    (/** @type {{name: string}} */ { name }) => name === "Completions",
+  );
   /** @type {{cells: string[], object: ApiObject}[]} */
   const rows = page.rows ?? [];
   const applications = rows
     .filter(
       ({ object }) => !object.metadata.ownerReferences?.some(({ kind }) => kind === "CronJob"),
     )
-    .map(({ cells, object }) => ({ plural, object, health: cells[healthAt] }));
+    .map(({ cells, object }) => ({
+      plural,
+      object,
+      health: cells[healthAt],
+      completions: cells[completionsAt],
+    }));
   return { plural, kind, applications, isCut: Boolean(page.metadata?.continue) };
 }
 
@@ -99,10 +107,10 @@ function applicationTable(lists, addresses, namespace) {
     return emptyState("No applications", apply, " to create one.");
   }
 
-  const rows = all.map(({ plural, object, health }) => [
+  const rows = all.map(({ plural, object, health, completions }) => [
     nameCell(plural, object, namespace),
     health ? healthBadge(health) : badge(object.spec.suspend ? "Suspended" : "Scheduled"),
-    replicas(object),
+    completions ? jobProgress(completions) : replicas(object),
     object.kind,
     addressCell(addressesOf(object, addresses)),
   ]);
@@ -126,10 +134,14 @@ function nameCell(plural, { metadata: { namespace, name } }, shownNamespace) {
   return h("a", { href: objectLink(plural, namespace, name), title: label }, text(label));
 }
 
+/** @param {string} completions as in `stoa get jobs`, which counts only the indexes that a Job runs */
+function jobProgress(completions) {
+  return `${completions.replace(/^(\d+)\/(\d+).*/, "$1 of $2")} complete`;
+}
+
 /** @param {ApiObject} workload */
 function replicas({ kind, spec, status = {} }) {
   if (kind === "CronJob") return count(status.active?.length ?? 0, "active Job");
-  if (kind === "Job") return `${status.succeeded ?? 0} of ${spec.completions ?? 1} complete`;
   if (kind === "DaemonSet")
     return `${status.numberReady ?? 0} of ${status.desiredNumberScheduled ?? 0} ready`;
   return `${status.readyReplicas ?? 0} of ${spec.replicas ?? 1} ready`;

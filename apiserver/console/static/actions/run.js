@@ -1,0 +1,85 @@
+// Cancel and Rerun of a Task, a TaskGroup, a Job or indexes of an array. The server plans each write
+// with the code of `stoa cancel` and `stoa rerun`, and refuses what they would refuse.
+
+import { get, request } from "../api.js";
+import { isArray } from "../cluster/array.js";
+import { h, text } from "../dom.js";
+import { query } from "../router.js";
+
+/** @typedef {import("./dialog.js").Action} Action */
+/** @typedef {import("../router.js").Params} Params */
+
+/** @type {Record<string, string>} */
+const NOUNS = { "tasks.stoa.dev": "task", "taskgroups.stoa.dev": "group", "jobs.batch": "Job" };
+
+const EFFECTS = {
+  cancel: "What runs is stopped, and what waits does not start. Runs, logs and files stay.",
+  rerun: "It runs with the same command and resources. To change them, use stoa rerun.",
+};
+
+/**
+ * The actions that the object's state suggests.
+ * @param {Pick<import("../types/objects.js").LiveObject, "type" | "object">} live
+ * @returns {Action[]}
+ */
+export function runActions({ type, object }) {
+  const { spec, status = {} } = object;
+  const noun = isArray(object) ? "array" : NOUNS[type.id];
+  // A Pod, a pilot and a Mesos task are started and stopped by their owners.
+  if (!noun || spec.pod || spec.pilot || spec.mesos) return [];
+
+  /** @type {{type: string, status: string}[]} */
+  const conditions = status.conditions ?? [];
+  const holds = (/** @type {string} */ name) =>
+    conditions.some((condition) => condition.type === name && condition.status === "True");
+  const hasEnded = holds("Complete") || holds("Failed") || status.state === "Killed";
+  // Whether an ended task restarts depends on more than its state, so the plan has the last word.
+  const mayRestart = !spec.killed && (spec.restartPolicy ?? "Never") !== "Never";
+  const hasWorkToRedo =
+    type.id === "jobs.batch" ? holds("Failed") || status.failedIndexes : hasEnded;
+  return [
+    hasEnded && !mayRestart ? [] : planned("cancel", `Cancel ${noun}`, {}),
+    hasWorkToRedo ? planned("rerun", "Rerun", {}) : [],
+  ].flat();
+}
+
+/**
+ * @param {Params} filter selects the indexes
+ * @param {string} [noun]
+ */
+export function indexActions(filter, noun = "indexes") {
+  return {
+    cancel: planned("cancel", `Cancel ${noun}`, filter),
+    rerun: planned("rerun", `Rerun ${noun}`, filter),
+  };
+}
+
+/**
+ * @param {keyof typeof EFFECTS} action
+ * @param {string} label
+ * @param {Params} filter
+ * @returns {Action}
+ */
+function planned(action, label, filter) {
+  return {
+    label,
+    isDestructive: action === "cancel",
+    permission: { verb: "patch" },
+    async prepare({ path }) {
+      /** @type {() => Promise<import("../types/array.js").WritePlan>} */
+      const plan = () => get(`${path}/plan${query({ action, ...filter })}`);
+      const { effects } = await plan();
+      const items = effects.map((effect) => h("li", null, text(effect)));
+      return {
+        effect: EFFECTS[action],
+        details: h("ul", { class: "plan-effects", tabindex: 0 }, items),
+        affected: () => effects,
+        async run(onWarning) {
+          // A plan has the specs of all arrays that it resets, so an old one could undo a change.
+          const { method, path: target, contentType, body } = await plan();
+          return request(method, target, { body, contentType, onWarning });
+        },
+      };
+    },
+  };
+}
