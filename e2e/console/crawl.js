@@ -52,7 +52,9 @@ export async function crawl(page, signIn, followed = /^/) {
 function shapeOf(href) {
   const [path = "", search] = href.slice("#/".length).split("?");
   const [type = "", ...names] = path.split("/");
-  const tab = new URLSearchParams(search).get("tab");
+  const params = new URLSearchParams(search);
+  // An array's index has a page of its own.
+  const tab = params.has("index") ? "index" : params.get("tab");
   // These two tabs are the same for every kind.
   if (tab === "yaml" || tab === "events")
     return `*${names.length > 1 ? "/NAMESPACE" : ""}/NAME?${tab}`;

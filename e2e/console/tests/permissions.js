@@ -32,7 +32,12 @@ pageTest("no link or tab that she is shown leads to a refusal", async (page) => 
   assert.deepEqual(refusals, []);
   const expected = [
     ...["apply", "schedule", "rolebindings", "resourcepools/NAME", "services/NAME", "jobs/NAME"],
-    ...["deployments/NAME?revisions", "tasks/NAME?files", "persistentvolumeclaims/NAME"],
+    ...[
+      "deployments/NAME?revisions",
+      "tasks/NAME?files",
+      "persistentvolumeclaims/NAME",
+      "jobs/NAME?index",
+    ],
   ];
   const missing = expected.filter((shape) => !shapes.includes(shape));
   assert.deepEqual(missing, []);
