@@ -48,10 +48,10 @@ impl Prerequisite {
         }
     }
 
-    /// Requires Chromium, Node and the npm packages of `e2e/console`.
+    /// Requires Chromium, haproxy, Node and the npm packages of `e2e/console`.
     #[must_use]
     pub fn browser() -> Self {
-        for name in ["chromium", "node"] {
+        for name in ["chromium", "haproxy", "node"] {
             if let missing @ Self::Missing(_) = Self::program(name) {
                 return missing;
             }
