@@ -17,6 +17,9 @@ mod work;
 #[cfg(feature = "server")]
 pub(crate) mod work_query;
 
+#[cfg(feature = "server")]
+mod write_plan;
+
 mod upload;
 
 mod history;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use self::plan::CancelTarget;
 use super::work::{self, NamedWork};
 #[cfg(feature = "server")]
-use super::work_query::WritePlan;
+use super::write_plan::WritePlan;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};

@@ -21,7 +21,7 @@ use self::submission::SubmissionChanges;
 use super::run::{SentFiles, check_template, is_interactive, set_submission};
 use super::work;
 #[cfg(feature = "server")]
-use super::work_query::WritePlan;
+use super::write_plan::WritePlan;
 use crate::cluster::{ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};

@@ -1,7 +1,6 @@
 //! Serves the subresources `plan`, `indexes`, `items` and `statistics`. A server computes them with the
 //! code of `cancel`, `rerun` and `runs`, so that the console needs no copy of their rules.
 
-use serde::Serialize;
 use serde_json::{Value, json};
 use stoa_apiserver::WorkQuery;
 use stoa_client::FailureStatus;
@@ -9,6 +8,7 @@ use stoa_manifests::dependency::{WorkKind, WorkRef};
 use stoa_manifests::workload::IndexSet;
 
 use super::runs::array_view::{ArrayView, IndexFilter, IndexState};
+use super::write_plan::WritePlan;
 use super::{cancel, rerun, work};
 use crate::cluster::ClusterConnection;
 use crate::exit::{CliError, CliResult};
@@ -16,19 +16,6 @@ use crate::exit::{CliError, CliResult};
 const PAGE_INDEXES_DEFAULT: usize = 50;
 
 const PAGE_INDEXES_MAX: usize = 1_000;
-
-/// The write of a command, for a client to send with its own permissions.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct WritePlan {
-    /// What the write does, in the command's words.
-    pub(super) effects: Vec<String>,
-    pub(super) method: &'static str,
-    pub(super) path: String,
-    pub(super) content_type: &'static str,
-    /// JSON as text, because a browser would round its large numbers.
-    pub(super) body: String,
-}
 
 /// Returns the body of the response. `client` acts as the caller.
 pub(crate) async fn respond(

@@ -16,7 +16,7 @@ use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::command::work;
 #[cfg(feature = "server")]
-use crate::command::work_query::WritePlan;
+use crate::command::write_plan::WritePlan;
 use crate::exit::{CliError, CliResult};
 use crate::output;
 
