@@ -62,6 +62,7 @@ pub(super) struct RangePlanner<'a> {
     pub running_since: &'a BTreeMap<(i32, u32), Timestamp>,
     pub mean: Option<SignedDuration>,
     pub parallelism: usize,
+    pub max_failures: Option<i32>,
     pub do_others_wait: bool,
     /// Whether a pilot that has worked stays while it is idle, because parents release further indexes.
     pub keeps_idle_pilots: bool,
@@ -221,7 +222,10 @@ impl RangePlanner<'_> {
             .iter()
             .filter(|pilot| pilot.is_bound() || pilot.is_pending());
         let live = live.count().max(1);
-        let ended_per_pilot = (count_of(&results.succeeded) + count_of(&results.failed)) / live;
+        let ended = count_of(&results.succeeded) + count_of(&results.failed);
+        let ended_per_pilot = ended / live;
+        // The pilots run their ranges before the controller sees the failures in them.
+        let size_max = self.until_failure_limit(results, ended).div_ceil(2 * live);
 
         for round in 0..=2 {
             // A single index may be slow, so it must not wait behind other work. The pilots become
@@ -238,6 +242,7 @@ impl RangePlanner<'_> {
                     1
                 } else {
                     self.range_size(pilot, ended_per_pilot, left / (2 * live))
+                        .min(size_max)
                 };
                 let run = results.runs(first);
                 let rest =
@@ -250,6 +255,17 @@ impl RangePlanner<'_> {
             }
         }
         left
+    }
+
+    /// Returns after how many more indexes the array stops for its failures, at their rate so far.
+    fn until_failure_limit(&self, results: &IndexResults<'_>, ended: usize) -> usize {
+        let failures = results.counted_failures;
+        let Some(limit) = self.max_failures.filter(|_| failures > 0) else {
+            return usize::MAX;
+        };
+        let allowed = usize::try_from(limit - failures).unwrap_or(0);
+        let ended_per_failure = ended / failures.unsigned_abs() as usize;
+        (allowed + 1).saturating_mul(ended_per_failure.max(1))
     }
 
     fn wants_range(&self, pilot: &PilotDraft<'_>, round: u32, results: &IndexResults<'_>) -> bool {

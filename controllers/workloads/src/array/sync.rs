@@ -402,6 +402,7 @@ impl ArraySync<'_> {
             running_since: &self.pacing.running_since,
             mean: mean_us.map(SignedDuration::from_micros),
             parallelism: self.parallelism(),
+            max_failures: self.spec.max_failed_indexes,
             do_others_wait,
             keeps_idle_pilots: is_trailing && !do_others_wait,
         };

@@ -190,3 +190,12 @@ fn too_many_failures_stop_an_array_until_it_is_rerun() {
     cluster.finish();
     assert_eq!(cluster.status_text("completedIndexes"), "0-199");
 }
+
+#[test]
+fn short_indexes_that_all_fail_stop_near_the_limit() {
+    let spec = json!({ "maxFailedIndexes": 2, "parallelism": 2 });
+    let mut cluster = SimulatedCluster::new(10_000, &spec, |_, _| (5, 1));
+    cluster.finish();
+    assert_eq!(cluster.end_reason(), Some("MaxFailedIndexesExceeded"));
+    assert!(cluster.starts.len() < 10, "{}", cluster.starts.len());
+}
