@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { becomes, deployment, podSpec, startFixture, task } from "../fixture.js";
-import { button, heading, link, open, region, shows } from "../locators.js";
+import { button, go, heading, link, open, region, shows } from "../locators.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -62,7 +62,40 @@ tenantTest("Scale is guarded up to its request, but not held up by the status", 
   await shows(dialog, /Kept, but no longer managed by itReplicaSets: scaled-/);
   await api("DELETE", path);
   await createDeployment("scaled");
-  await shows(page.getByRole("main"), "was deleted or replaced. Nothing was written.");
+  await shows(page.getByRole("status"), "was deleted or replaced. Nothing was written.");
+});
+
+tenantTest("a dismissed dialog sends nothing more, and reports what it has sent", async (page) => {
+  const path = `${CONFIG_MAPS}/dismissed`;
+  await api("POST", CONFIG_MAPS, { metadata: { name: "dismissed" } });
+  await open(page, "#/configmaps/shop/dismissed", "Details");
+  const status = page.getByRole("status");
+  /** Confirms a deletion, and returns its first request with this method, which is held back. */
+  const deleteUpTo = async (/** @type {string} */ method) => {
+    const dialog = await openDialog(page, "Delete");
+    /** @type {PromiseWithResolvers<import("playwright-core").Route>} */
+    const held = Promise.withResolvers();
+    await page.route(`**${path}`, (route) =>
+      route.request().method() === method ? held.resolve(route) : route.continue(),
+    );
+    await button(dialog, "Delete").click();
+    return held.promise;
+  };
+
+  const read = await deleteUpTo("GET");
+  await page.keyboard.press("Escape");
+  await shows(status, "Stopped. Nothing was written.");
+  await page.route(`**${path}`, (route) => route.continue());
+  await read.continue();
+
+  // Had the first dialog sent its write, this one would find no object.
+  const write = await deleteUpTo("DELETE");
+  await go(page, "#/");
+  await heading(page, "Overview").waitFor();
+  await shows(status, /ConfigMap dismissed\s+The outcome is unknown/);
+  await api("GET", path);
+  await write.continue();
+  await shows(status, "accepted for ConfigMap dismissed");
 });
 
 tenantTest("the editor merges the entries of lists by their keys", async (page) => {

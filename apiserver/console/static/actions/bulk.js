@@ -71,9 +71,10 @@ async function open(action, selection, signal) {
   }));
   const shared = h("div", { class: "stack notices" });
   const summary = h("p", { role: "status", tabindex: -1 });
-  const run = async (/** @type {HTMLDialogElement} */ dialog) => {
+  /** @type {import("./dialog.js").DialogOptions["run"]} */
+  const run = async (dialog, send) => {
     shared.inert = true;
-    await forEachRow(rows, dialog, (row) => confirmRow(row, deselect));
+    await forEachRow(rows, dialog, (row) => confirmRow(row, send, deselect));
     shared.inert = false;
     update(summary, summaryOf(rows));
     if (rows.some(({ review }) => review)) return summary.focus();
@@ -169,16 +170,17 @@ function showForms(rows, shared) {
 /**
  * A row that has changed keeps its review, so that the user can confirm it again.
  * @param {BulkRow} row
+ * @param {import("./writes.js").Send} send
  * @param {BulkSelection["deselect"]} deselect
  */
-async function confirmRow(row, deselect) {
+async function confirmRow(row, send, deselect) {
   const { review } = row;
   if (!review) return;
   row.review = null;
   /** @type {string[]} */
   const warnings = [];
   try {
-    const change = await review.confirm((warning) => warnings.push(warning));
+    const change = await review.confirm(send, (warning) => warnings.push(warning));
     if (change) {
       showResult(row, badge("Changed", "warn"), change);
       row.cell.append(review.form?.details ?? "");

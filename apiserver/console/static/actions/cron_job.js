@@ -1,6 +1,5 @@
 // Actions on CronJobs.
 
-import { request } from "../api.js";
 import { query } from "../router.js";
 import { patching } from "./dialog.js";
 
@@ -18,7 +17,7 @@ export const runNow = {
   dependsOn: ({ spec: { jobTemplate } }) => ({ spec: { jobTemplate } }),
   prepare: (live) => ({
     effect: "A Job is created from its template, whatever its schedule and concurrency policy say.",
-    run(onWarning) {
+    run(send) {
       const { apiVersion, kind, metadata, spec } = live.object;
       const { labels, annotations } = spec.jobTemplate.metadata ?? {};
       const { name, namespace, uid } = metadata;
@@ -30,7 +29,7 @@ export const runNow = {
       };
       const body = { apiVersion, kind: "Job", metadata: job, spec: spec.jobTemplate.spec };
       const path = `/apis/batch/v1/namespaces/${namespace}/jobs`;
-      return request("POST", path + query({ fieldManager: FIELD_MANAGER }), { body, onWarning });
+      return send("POST", path + query({ fieldManager: FIELD_MANAGER }), { body });
     },
   }),
 };

@@ -1,6 +1,5 @@
 // Deletes objects, with the request of `stoa delete`.
 
-import { request } from "../api.js";
 import { desiredState } from "../cluster/guard.js";
 import { h, update } from "../dom.js";
 import { deletionEffects } from "./deletion_effects.js";
@@ -50,10 +49,10 @@ export const remove = {
       fields: [field("Owned objects", cascade)],
       details,
       affected: () => affectedNames(dependents()),
-      run(onWarning, { preconditions }) {
+      run(send, { preconditions }) {
         const terms = { propagationPolicy: cascade.value, preconditions };
         const body = { apiVersion: "v1", kind: "DeleteOptions", ...terms };
-        return request("DELETE", path, { body, onWarning });
+        return send("DELETE", path, { body });
       },
     };
   },

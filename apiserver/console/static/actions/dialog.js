@@ -1,15 +1,17 @@
 // The dialog in which an action is confirmed, and in which its failure or a missing permission shows.
 
-import { request } from "../api.js";
 import { denial } from "../cluster/access.js";
 import { MERGE_PATCH } from "../cluster/merge.js";
+import { toast } from "../components/toast.js";
 import { h, text, update } from "../dom.js";
 import { query } from "../router.js";
-import { button, confirmButton, errorState, notice } from "../widgets.js";
+import { button, confirmButton, errorState } from "../widgets.js";
 import { ActionReview } from "./review.js";
+import { writeUntil } from "./writes.js";
 
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
 /** @typedef {import("../cluster/guard.js").Current} Current */
+/** @typedef {import("./writes.js").Send} Send */
 
 /**
  * @typedef {object} Action
@@ -28,11 +30,8 @@ import { ActionReview } from "./review.js";
  * @property {HTMLElement[]} [fields]
  * @property {HTMLElement} [details] what it will change, stop or orphan
  * @property {() => string[]} [affected] names the other objects that it will stop or orphan
- * @property {(onWarning: (warning: string) => void, current: Current) => Promise<any>} run is
- *   called again after a conflict
+ * @property {(send: Send, current: Current) => Promise<any>} run is called again after a conflict
  */
-
-const TOAST_MS = 6000;
 
 /**
  * @param {Action} action
@@ -49,11 +48,12 @@ export async function openAction(action, live, signal) {
     const { effect, fields = [], details = [] } = review.form ?? {};
     body.replaceChildren(...[effect ? h("p", null, effect) : [], fields, details].flat());
   };
-  const run = async (/** @type {HTMLDialogElement} */ dialog) => {
+  /** @type {DialogOptions["run"]} */
+  const run = async (dialog, send) => {
     /** @type {string[]} */
     const warnings = [];
     try {
-      const change = await review.confirm((warning) => warnings.push(warning));
+      const change = await review.confirm(send, (warning) => warnings.push(warning));
       if (!change) {
         dialog.close();
         return toast("ok", [`${label}: accepted for ${subject}.`, ...warnings].join("\n"));
@@ -92,7 +92,8 @@ export async function openAction(action, live, signal) {
  * @property {string} label of the button that confirms
  * @property {boolean | undefined} isDestructive
  * @property {import("../dom.js").Child} content
- * @property {((dialog: HTMLDialogElement) => Promise<void>) | null} run null if it cannot be confirmed
+ * @property {((dialog: HTMLDialogElement, send: Send) => Promise<void>) | null} run null if it
+ *   cannot be confirmed
  */
 
 /**
@@ -103,11 +104,18 @@ export function openDialog({ title, label, isDestructive, content, run }, signal
   if (signal.aborted || document.querySelector("dialog")) return null;
   const confirm = confirmButton(label, null, isDestructive ? "primary danger" : "primary");
   confirm.disabled = !run;
+  const heading = h("h2", { id: "action-title" }, title);
+  // The event `close` may come a frame later, which is too late to hold a write back.
+  const dismissed = new AbortController();
+  const dismiss = () => {
+    dismissed.abort();
+    dialog.close();
+  };
   const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     if (!run || confirm.ariaDisabled) return;
     confirm.ariaDisabled = "true";
-    await run(dialog);
+    await writeUntil(dismissed.signal, heading.textContent, (send) => run(dialog, send));
     confirm.ariaDisabled = null;
   };
   // "Cancel" beside "Cancel array" would not say which of them stops the work.
@@ -115,21 +123,21 @@ export function openDialog({ title, label, isDestructive, content, run }, signal
   /** @type {HTMLDialogElement} */
   const dialog = h(
     "dialog",
-    { "aria-labelledby": "action-title", onclose: () => dialog.remove() },
+    { "aria-labelledby": "action-title", oncancel: dismiss, onclose: () => dialog.remove() },
     h(
       "form",
       { class: "stack", onsubmit },
-      h("h2", { id: "action-title" }, title),
+      heading,
       content,
       h(
         "div",
         { class: "row buttons" },
-        button(dismissal, () => dialog.close(), { autofocus: isDestructive }),
+        button(dismissal, dismiss, { autofocus: isDestructive }),
         confirm,
       ),
     ),
   );
-  signal.addEventListener("abort", () => dialog.close());
+  signal.addEventListener("abort", dismiss);
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
@@ -161,30 +169,18 @@ export function field(label, input) {
  * @returns {ActionForm["run"]}
  */
 export function patching(path, fieldManager, build) {
-  return (onWarning, { object, preconditions }) => {
+  return (send, { object, preconditions }) => {
     const patch = build(object);
-    const send = (/** @type {string} */ contentType, /** @type {object} */ body) =>
-      request("PATCH", path + query({ fieldManager }), { body, contentType, onWarning });
+    const sendAs = (/** @type {string} */ contentType, /** @type {object} */ body) =>
+      send("PATCH", path + query({ fieldManager }), { body, contentType });
     if (!Array.isArray(patch)) {
-      return send(MERGE_PATCH, { ...patch, metadata: { ...patch.metadata, ...preconditions } });
+      return sendAs(MERGE_PATCH, { ...patch, metadata: { ...patch.metadata, ...preconditions } });
     }
     const required = Object.entries(preconditions).map(([name, value]) => ({
       op: "replace",
       path: `/metadata/${name}`,
       value,
     }));
-    return send("application/json-patch+json", [...patch, ...required]);
+    return sendAs("application/json-patch+json", [...patch, ...required]);
   };
-}
-
-/**
- * @param {import("../widgets.js").Tone} tone
- * @param {string} message
- */
-function toast(tone, message) {
-  const element = notice(tone, text(message));
-  element.classList.add("toast");
-  document.querySelector(".toast")?.remove();
-  document.querySelector("main")?.append(element);
-  setTimeout(() => element.remove(), TOAST_MS);
 }

@@ -7,6 +7,7 @@ import { errorState, notice } from "../widgets.js";
 import { abridged } from "./dependents.js";
 
 /** @typedef {import("./dialog.js").ActionForm} ActionForm */
+/** @typedef {import("./writes.js").Send} Send */
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
 
 export class ActionReview {
@@ -36,19 +37,22 @@ export class ActionReview {
   /**
    * Runs the action and returns null. If something has changed since the form was built, it writes
    * nothing, builds the form again, and returns the difference.
+   * @param {Send} send
    * @param {(warning: string) => void} onWarning
    * @returns {Promise<HTMLElement | null>}
    */
-  async confirm(onWarning) {
+  async confirm(send, onWarning) {
     const { form } = this;
     if (!form) throw new Error("The action is not possible.");
     const { path, object } = this.#seen;
     const { dependsOn = desiredState } = this.#action;
     const isUnchanged = agreesWith(object, dependsOn);
+    /** @type {Send} */
+    const write = (method, target, options) => send(method, target, { ...options, onWarning });
     try {
       const newcomers = await this.#newcomers(form, isUnchanged);
       if (newcomers) return newcomers;
-      await guardedWrite(path, object, isUnchanged, (current) => form.run(onWarning, current));
+      await guardedWrite(path, object, isUnchanged, (current) => form.run(write, current));
       return null;
     } catch (error) {
       if (!(error instanceof ChangedError)) throw error;

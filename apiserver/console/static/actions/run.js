@@ -1,7 +1,7 @@
 // Cancel and Rerun of a Task, a TaskGroup, a Job or indexes of an array. The server plans each write
 // with the code of `stoa cancel` and `stoa rerun`, and refuses what they would refuse.
 
-import { get, request } from "../api.js";
+import { get } from "../api.js";
 import { isArray } from "../cluster/array.js";
 import { h, text } from "../dom.js";
 import { query } from "../router.js";
@@ -74,10 +74,10 @@ function planned(action, label, filter) {
         effect: EFFECTS[action],
         details: h("ul", { class: "plan-effects", tabindex: 0 }, items),
         affected: () => effects,
-        async run(onWarning) {
+        async run(send) {
           // A plan has the specs of all arrays that it resets, so an old one could undo a change.
           const { method, path: target, contentType, body } = await plan();
-          return request(method, target, { body, contentType, onWarning });
+          return send(method, target, { body, contentType });
         },
       };
     },

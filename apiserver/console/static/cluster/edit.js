@@ -81,7 +81,7 @@ export async function reviewEdit({ type, path }, original, edited) {
   /** @type {string[]} */
   const warnings = [];
   const patch = mergePatch(live, merged);
-  const tried = await send(path, patch, "All", (warning) => warnings.push(warning));
+  const tried = await sendPatch(request, path, patch, "All", (warning) => warnings.push(warning));
   const [before, after] = [stored, tried].map((yaml) => editableYaml(type, yaml));
   const isReplaced = live.metadata.uid !== base.metadata.uid;
   return { live, merged, before, after, conflicts, isReplaced, warnings };
@@ -91,8 +91,9 @@ export async function reviewEdit({ type, path }, original, edited) {
  * Stores a reviewed edit. Throws a `ChangedError` if somebody has changed an edited field since.
  * @param {EditTarget} target
  * @param {EditReview} review
+ * @param {typeof request} send
  */
-export function saveEdit({ type, path }, { live, merged }) {
+export function saveEdit({ type, path }, { live, merged }, send) {
   /** @type {Record<string, any>} */
   let patch = {};
   const mergesCleanly = async (/** @type {object} */ current) => {
@@ -101,7 +102,7 @@ export function saveEdit({ type, path }, { live, merged }) {
     return again.conflicts.length === 0;
   };
   return guardedWrite(path, live, mergesCleanly, ({ preconditions }) =>
-    send(path, { ...patch, metadata: { ...patch.metadata, ...preconditions } }, ""),
+    sendPatch(send, path, { ...patch, metadata: { ...patch.metadata, ...preconditions } }, ""),
   );
 }
 
@@ -124,16 +125,17 @@ async function merge(type, { base, mine, theirs }) {
 }
 
 /**
+ * @param {typeof request} send
  * @param {string} path
  * @param {Record<string, any>} body
  * @param {"All" | ""} dryRun
  * @param {(warning: string) => void} [onWarning]
  */
-async function send(path, body, dryRun, onWarning) {
+async function sendPatch(send, path, body, dryRun, onWarning) {
   rejectRoundedIntegers(body);
   const params = query({ fieldManager: "stoa-edit", fieldValidation: "Strict", dryRun });
   const options = { body, contentType: MERGE_PATCH, accept: YAML, onWarning };
-  return withoutManagedFields(await request("PATCH", path + params, options));
+  return withoutManagedFields(await send("PATCH", path + params, options));
 }
 
 /**

@@ -1,6 +1,7 @@
 // Changes a pool's weight, after a preview of what the allocator would do with it.
 
 import { patching } from "../actions/dialog.js";
+import { writeUntil } from "../actions/writes.js";
 import { poll } from "../api/poll.js";
 import { get } from "../api.js";
 import { agreesWith, ChangedError, guardedWrite } from "../cluster/guard.js";
@@ -11,7 +12,6 @@ import { changeNotice } from "../object/change.js";
 import { objectLink, query } from "../router.js";
 import { bar, confirmButton, errorState, table } from "../widgets.js";
 
-/** @typedef {import("../cluster/guard.js").Current} Current */
 /** @typedef {import("../types/why.js").WhatIf} WhatIf */
 /** @typedef {import("../types/why.js").WhatIfPool} WhatIfPool */
 /** @typedef {import("../types/why.js").WhatIfTasks} WhatIfTasks */
@@ -67,8 +67,9 @@ export function poolWeight(live, signal) {
     const weight = input.valueAsNumber;
     const patch = patching(path, "stoa", () => ({ spec: { weight } }));
     try {
-      const write = (/** @type {Current} */ current) => patch(() => {}, current);
-      seen = await guardedWrite(path, seen, agreesWith(seen, weightOf), write);
+      seen = await writeUntil(signal, `Apply weight: ${seen.metadata.name}`, (send) =>
+        guardedWrite(path, seen, agreesWith(seen, weightOf), (current) => patch(send, current)),
+      );
       isEdited = false;
       reset(`The weight is now ${weight}.`);
     } catch (error) {

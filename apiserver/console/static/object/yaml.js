@@ -30,8 +30,7 @@ export function yamlTab(live, signal) {
     element.focus({ preventScroll: true });
   };
   const edit = (/** @type {string} */ original) => {
-    nextMode();
-    element.replaceChildren(yamlEditor({ live, original, onClose }));
+    element.replaceChildren(yamlEditor({ live, original, onClose }, nextMode()));
     element.querySelector("textarea")?.focus();
   };
   const draft = draftOf(live);

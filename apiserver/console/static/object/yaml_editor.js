@@ -1,5 +1,6 @@
 // The editor of an object's YAML: edit, review the diff of a dry run, apply.
 
+import { writeUntil } from "../actions/writes.js";
 import { onSessionChange } from "../api.js";
 import { reviewEdit, saveEdit } from "../cluster/edit.js";
 import { ChangedError } from "../cluster/guard.js";
@@ -27,8 +28,11 @@ export function draftOf({ path }) {
   return drafts.get(path);
 }
 
-/** @param {{live: LiveObject, original: string, onClose: (wasSaved: boolean) => void}} options */
-export function yamlEditor({ live, original, onClose }) {
+/**
+ * @param {{live: LiveObject, original: string, onClose: (wasSaved: boolean) => void}} options
+ * @param {AbortSignal} signal
+ */
+export function yamlEditor({ live, original, onClose }, signal) {
   const { path } = live;
   const input = h("textarea", {
     class: "code editor",
@@ -62,8 +66,9 @@ export function yamlEditor({ live, original, onClose }) {
     // A review of an earlier text must not be applied.
     if (input.value === edited) show(shown);
   };
+  const title = `Edit: ${live.type.kind} ${live.object.metadata.name}`;
   const save = (/** @type {EditReview} */ reviewed) =>
-    saveEdit(live, reviewed).then(
+    writeUntil(signal, title, (send) => saveEdit(live, reviewed, send)).then(
       () => close(true),
       (error) => (error instanceof ChangedError ? review() : show(errorState(error))),
     );

@@ -6,6 +6,7 @@ import { fieldLine } from "../cluster/field_line.js";
 import { ChangedError, desiredState } from "../cluster/guard.js";
 import { decodeManifests, describeProblem, readManifestFile } from "../cluster/manifests.js";
 import { withLineNumbers } from "../components/line_numbers.js";
+import { toast } from "../components/toast.js";
 import { h, text, update } from "../dom.js";
 import { FOREVER, restartable, throttled } from "../lifetime.js";
 import { changeNotice, fieldsDiff } from "../object/change.js";
@@ -164,6 +165,7 @@ async function review(file, changes, output, signal) {
     try {
       // All are checked before the first is written, so that a conflict leaves no file half applied.
       const latest = await changesSince(seen);
+      if (signal.aborted) return toast("info", "Apply a file\nStopped. Nothing was written.");
       if (latest.length > 0) await review(file, latest, output, signal);
       else await applyFile(file, seen, !results.some(isFailed), output, signal);
     } catch (error) {
@@ -199,6 +201,8 @@ async function applyFile(file, seen, stopsAtError, output, signal) {
   const results = [];
   const render = () => update(output, resultCard(results, file.documents.length, null));
   const renderSoon = throttled(100, signal, render);
+  const warn = () => toast("warn", "The file is still being applied. The outcome is unknown.");
+  signal.addEventListener("abort", warn);
   renderSoon();
   for (const document of file.documents) {
     results.push(
@@ -208,6 +212,11 @@ async function applyFile(file, seen, stopsAtError, output, signal) {
     );
     renderSoon();
   }
+
+  signal.removeEventListener("abort", warn);
+  if (!signal.aborted) return;
+  if (results.some(isFailed)) toast("warn", "The file was not fully applied. Try a dry run.");
+  else toast("ok", "The file has been applied.");
 }
 
 /** @param {Result} result */
