@@ -1,12 +1,13 @@
-// A page says what the command line says: about shares, offers, drains, maintenance and lost agents.
+// A page says what the command line says: about shares, offers, drains, maintenance, lost agents
+// and logs.
 
 import assert from "node:assert/strict";
 import { becomes, deployment, FRAMEWORK, podSpec, startFixture, task } from "../fixture.js";
-import { button, link, open, region, row, shows } from "../locators.js";
+import { act, button, download, heading, link, open, region, row, shows } from "../locators.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
-const { cluster, adminTest } = await startFixture("--agent-timeout", "15s");
+const { cluster, pageTest, adminTest } = await startFixture("--agent-timeout", "15s");
 
 /** A time as the console shows it. The API's form would not match. */
 const TIME = String.raw`\w+ \d+, \d{4}, [\d:]+ \S+`;
@@ -32,6 +33,48 @@ adminTest("a ConfigMap shows the keys of its binary data", async (page) => {
     binaryData,
   });
   await open(page, "#/configmaps/default/logo", "logo.pngBinary data of 3 B");
+});
+
+pageTest("a cancelled Job keeps its logs, also once its Pods are rows", async (page) => {
+  await cluster.stoa(["create", "tenant", "small", "--user", "ann"]);
+  const inSmall = (/** @type {string[]} */ ...args) => cluster.stoa(["-n", "small", ...args]);
+  const spec = { ...podSpec("echo started; exec sleep 1000"), restartPolicy: "Never" };
+  await cluster.apply({
+    apiVersion: "batch/v1",
+    kind: "Job",
+    metadata: { name: "plain", namespace: "small" },
+    spec: { parallelism: 2, template: { spec } },
+  });
+  const lines = (/** @type {string} */ log) => log.match(/plain-\w+|started/g)?.sort();
+  await becomes(async () => lines(await inSmall("logs", "plain").catch(() => ""))?.length, 4);
+  const expected = lines(await inSmall("logs", "plain"));
+  const hasLogs = async () => {
+    await open(page, "#/jobs/small/plain?tab=logs", "2 Tasks");
+    await becomes(async () => lines(await page.getByRole("log").innerText()), expected);
+    assert.deepEqual(lines((await download(page)).content), expected);
+  };
+
+  await page.goto(await cluster.stoa(["console", "--no-open", "--as", "ann"]));
+  await heading(page, "Overview").waitFor();
+  await open(page, "#/jobs/small/plain", "Details");
+  await act(page, "Cancel Job");
+  await becomes(() => inSmall("get", "pods", "-o", "name"), "");
+  await hasLogs();
+
+  await cluster.apply({
+    apiVersion: "v1",
+    kind: "ResourceQuota",
+    metadata: { name: "few", namespace: "small" },
+    spec: { hard: { "count/tasks.stoa.dev": "2" } },
+  });
+  const used = "jsonpath={.status.used.*}";
+  await becomes(() => inSmall("get", "resourcequota/few", "-o", used), "2");
+  await inSmall("run", "silent", "--detach", "--", "sleep", "1000");
+  await becomes(() => inSmall("get", "runhistories", "-o", "jsonpath={..isPod}"), "true");
+  await open(page, "#/tasks/small/silent?tab=logs", "Following");
+  await button(page, "Download").click();
+  await shows(page.getByRole("alert"), "Nothing was saved, because there is no output");
+  await hasLogs();
 });
 
 /** @type {(kind: string, name: string, spec: object) => object} */

@@ -81,6 +81,7 @@ tenantTest("Download has all logs of an array, or fails", async (page) => {
   assert.equal(whole.replaceAll("\xff", "\ufffd").trim(), await asAnn(["logs", "sweep"]));
 
   await page.route(/runhistories.*log\?(?!.*tailLines)/, async (route) => {
+    await button(page, "Downloading…").waitFor();
     const response = await route.fetch();
     await route.fulfill({ body: (await response.body()).subarray(0, -6) });
   });

@@ -23,13 +23,17 @@ export function downloadButton(name, read, problem) {
   const onclick = async () => {
     if (element.ariaDisabled) return;
     element.ariaDisabled = "true";
+    element.textContent = "Downloading…";
     update(problem);
     try {
-      saveFile(`${name}.log`, await read());
+      const file = new Blob(await read());
+      if (file.size === 0) throw new Error("Nothing was saved, because there is no output.");
+      saveFile(`${name}.log`, [file]);
     } catch (error) {
       update(problem, errorState(error));
     }
     element.ariaDisabled = null;
+    element.textContent = "Download";
   };
   const element = h("button", { type: "button", class: "push", onclick }, "Download");
   return element;

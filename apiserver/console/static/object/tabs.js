@@ -29,12 +29,13 @@ import { yamlTab } from "./yaml.js";
 
 const RUNS = ["tasks.stoa.dev", "pods"];
 
-/** The first of the related types of each has the logs. */
+/** Their pages merge the logs of their Pods or tasks. */
 const WORKLOADS = [
   ...ROLLOUT_TYPES,
   ...["replicasets.apps", "replicationcontrollers", "jobs.batch"],
   ...["taskgroups.stoa.dev", "frameworks.stoa.dev"],
 ];
+const JOB_UID_LABEL = "batch.kubernetes.io/controller-uid";
 const WITH_USAGE = [...RUNS, "agents.stoa.dev", "nodes", "resourcepools.stoa.dev"];
 
 /**
@@ -81,8 +82,8 @@ export function tabsOf(live, scope) {
     WORKLOADS.includes(type.id) && !isArray(object)
       ? tab(
           "Logs",
-          (signal) => workloadLogsTab(live, related(live)[0], signal),
-          mayReadLogs(related(live)[0][0], namespace),
+          (signal) => workloadLogsTab(live, logOwners(live), signal),
+          mayReadLogs(logOwners(live)[0], namespace),
         )
       : [],
     RUNS.includes(type.id)
@@ -119,6 +120,20 @@ function mayList(typeName, namespace) {
  */
 function mayReadLogs(typeName, namespace) {
   return mayList(typeName, namespace) && may("get", `${knownType(typeName)?.id}/log`, namespace);
+}
+
+/**
+ * The type of the objects that have a workload's logs, with the filter that finds them.
+ * @param {LiveObject} live
+ * @returns {[string, Filter]}
+ */
+function logOwners(live) {
+  const { namespace, uid } = live.object.metadata;
+  // The Task of a Job's Pod outlives the Pod, and keeps its log. But a Role may allow only Pods.
+  if (live.type.id === "jobs.batch" && mayReadLogs("Tasks", namespace)) {
+    return ["Tasks", { labelSelector: `${JOB_UID_LABEL}=${uid}` }];
+  }
+  return related(live)[0];
 }
 
 /**

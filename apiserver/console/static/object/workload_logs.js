@@ -3,6 +3,7 @@
 import { get, stream, streamText } from "../api.js";
 import { findType } from "../cluster/discovery.js";
 import { objectPath, pathOf } from "../cluster/paths.js";
+import { displacedRuns } from "../cluster/run_history.js";
 import { h, text, update } from "../dom.js";
 import { count, number } from "../format.js";
 import { restartable } from "../lifetime.js";
@@ -15,8 +16,13 @@ import { LINES_MAX, LogView } from "./log_view.js";
 /** @typedef {import("../types/views.js").ViewPage} ViewPage */
 
 /**
+ * A Pod, a task, or the row of one. `path` and `params` address its logs.
+ * @typedef {{name: string, uid: string, version?: string, path: string, params?: object}} Member
+ */
+
+/**
  * One container's log. `version` changes with its Pod or task.
- * @typedef {{id: string, label: string, version: string, url: (more?: object) => string}} LogSource
+ * @typedef {{id: string, label: string, version: string | undefined, url: (more?: object) => string}} LogSource
  */
 
 /** Each log is a stream through the server to an agent. */
@@ -44,11 +50,9 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
   /** @type {(container: string | undefined) => string[]} */
   const chosenNames = (container) =>
     container ? [container] : containers.length > 0 ? namesOf(containers) : [""];
-  /** @type {(member: string, container: string, params?: object) => string} */
-  const logPath = (member, container, params) => {
-    const { stream, timestamps } = currentRoute().params;
-    return `${objectPath(type, namespace, member)}/log${query({ container, stream, timestamps, ...params })}`;
-  };
+  const readDisplaced = async () => (object.kind === "Job" ? displacedRuns(object) : []);
+  // A run that is displaced later keeps the lines that are shown.
+  const displaced = await readDisplaced();
   let shown = "";
   followParams(signal, ({ container, stream: output, timestamps, follow, wrap, tab }) => {
     const options = namesOf([...containers, ...initContainers]).map((one) => [one]);
@@ -63,21 +67,23 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
     const watchSignal = nextWatch();
     const names = chosenNames(container);
     const logs = new MergedLogs(view, skipped, watchSignal);
-    const show = (/** @type {ViewPage} */ { rows, total }) => {
-      const sources = rows.flatMap(({ object: { metadata } }) =>
+    const limit = Math.max(1, Math.floor(STREAMS_MAX / names.length));
+    const show = (/** @type {ViewPage} */ page) => {
+      const { members, total } = membersOf(type, page, displaced);
+      const followed = members.slice(0, limit);
+      const sources = followed.flatMap((member) =>
         names.map((one) => ({
-          id: `${metadata.uid}/${one}`,
-          label: labelOf(metadata.name, one, names),
-          version: metadata.resourceVersion,
-          url: (/** @type {object | undefined} */ more) => logPath(metadata.name, one, more),
+          id: `${member.uid}/${one}`,
+          label: labelOf(member.name, one, names),
+          version: member.version,
+          url: (/** @type {object | undefined} */ more) => logPath(member, one, more),
         })),
       );
       logs.follow(sources);
-      const part = rows.length < total ? `The newest ${rows.length} of ` : "";
+      const part = followed.length < total ? `The newest ${followed.length} of ` : "";
       const end = `At most the last ${number(LINES_MAX)} lines are shown.`;
       update(state, `${part}${count(total, type.kind)}. ${end}`);
     };
-    const limit = Math.max(1, Math.floor(STREAMS_MAX / names.length));
     const path = pathOf(type, namespace) + query({ view: "true", sortBy: "Age", limit, ...only });
     const fail = (/** @type {unknown} */ error) =>
       watchSignal.aborted || update(problem, errorState(error));
@@ -87,10 +93,13 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
   });
   const readAll = async () => {
     const names = chosenNames(currentRoute().params.container);
-    const members = await listMembers(pathOf(type, namespace), only, signal);
+    const path = pathOf(type, namespace) + query({ view: "true", limit: MEMBERS_MAX, ...only });
+    // The history is read last, so that it has a run that is displaced between the two requests.
+    const { members, total } = membersOf(type, await get(path, signal), await readDisplaced());
+    checkCount(total);
     const logs = members.flatMap((member) =>
       names.flatMap((one) => {
-        const label = labelOf(member, one, names);
+        const label = labelOf(member.name, one, names);
         const previous = logPath(member, one, { previous: "true" });
         return [
           { label: `${label} (previous)`, path: previous, isOptional: true },
@@ -110,22 +119,39 @@ const labelOf = (member, container, containers) =>
   containers.length > 1 ? `${member}/${container}` : member;
 
 /**
- * The names of all Pods or tasks of a workload, including those whose logs are not followed.
- * @param {string} path of their collection
- * @param {import("../components/object_table.js").TableOptions["only"]} only
- * @param {AbortSignal} signal
+ * @param {Member} member
+ * @param {string} container
+ * @param {object} [more] parameters
  */
-async function listMembers(path, only, signal) {
-  /** @type {ViewPage} */
-  const { rows, total } = await get(
-    path + query({ view: "true", limit: MEMBERS_MAX, ...only }),
-    signal,
-  );
-  if (rows.length < total) {
-    const limit = `the limit here is ${MEMBERS_MAX} of these ${number(total)} Pods or tasks`;
-    throw new Error(`Nothing was saved, because ${limit}. Use stoa logs.`);
-  }
-  return rows.map((row) => row.object.metadata.name);
+function logPath({ path, params }, container, more) {
+  const { stream, timestamps } = currentRoute().params;
+  return `${path}/log${query({ ...params, container, stream, timestamps, ...more })}`;
+}
+
+/**
+ * The Pods or tasks of a page, and then the displaced runs, newest first.
+ * @param {import("../cluster/discovery.js").ResourceType} type
+ * @param {ViewPage} page
+ * @param {Member[]} displaced oldest first
+ * @returns {{members: Member[], total: number}}
+ */
+function membersOf(type, { rows, total }, displaced) {
+  const stored = rows.map(({ object: { metadata } }) => ({
+    name: metadata.name,
+    uid: metadata.uid,
+    version: metadata.resourceVersion,
+    path: objectPath(type, metadata.namespace, metadata.name),
+  }));
+  const uids = new Set(stored.map(({ uid }) => uid));
+  const gone = displaced.filter(({ uid }) => !uids.has(uid)).reverse();
+  return { members: [...stored, ...gone], total: total + gone.length };
+}
+
+/** @param {number} total of the Pods or tasks in a download */
+function checkCount(total) {
+  if (total <= MEMBERS_MAX) return;
+  const limit = `the limit here is ${MEMBERS_MAX} of these ${number(total)} Pods or tasks`;
+  throw new Error(`Nothing was saved, because ${limit}. Use stoa logs.`);
 }
 
 /** Keeps one stream open for each source. */
