@@ -2,7 +2,7 @@
 // The command line is the reference for each number and each effect.
 
 import assert from "node:assert/strict";
-import { becomes, startFixture } from "../fixture.js";
+import { becomes, startFixture, task } from "../fixture.js";
 import { act, button, download, heading, link, open, region, row, shows } from "../locators.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -147,11 +147,40 @@ tenantTest("a Task is cancelled and rerun", async (page) => {
   await run("single", [], "exec sleep 1000");
   const states = async () => (await runs("single")).map(({ state }) => state);
   await becomes(states, ["Running"]);
+  await run("second", ["--after", "single"], "true");
+  await run("third", ["--after", "second"], "true");
+  await run("cleanup", ["--after-end", "single"], "true");
+  for (const name of ["second", "third", "cleanup"]) await hasParent(`task/${name}`);
   await open(page, "#/tasks/lab/single", "Running");
+  const steps =
+    /rerun of itTasks: lab\/second, lab\/third.*no longer wait for itTasks: lab\/cleanup/;
+  await announces(page, "Cancel task", steps);
   await act(page, "Cancel task");
   await becomes(states, ["Killed"]);
   await act(page, "Rerun");
   await becomes(states, ["Killed", "Running"]);
+});
+
+tenantTest("Delete names a waiting step, and Rerun a group's succeeded member", async (page) => {
+  await run("next", ["--after-each", "sweep", "--array", "7"], "true");
+  await hasParent("job/next");
+  await open(page, "#/jobs/lab/sweep", "195 of 200 finished");
+  await announces(page, "Delete", "may then never startJobs: lab/next");
+
+  const member = (/** @type {string} */ name, /** @type {string} */ script) => ({
+    name,
+    spec: task(name, script, { framework: undefined }).spec,
+  });
+  await cluster.apply({
+    apiVersion: "stoa.dev/v1",
+    kind: "TaskGroup",
+    metadata: { name: "pair", namespace: "lab" },
+    spec: { framework: "default", tasks: [member("a", "exec sleep 1000"), member("b", "true")] },
+  });
+  await becomes(() => asAnn(["get", "taskgroup/pair", "-o", "jsonpath={..ended}"]), "Finished");
+  await open(page, "#/taskgroups/lab/pair", "Details");
+  await act(page, "Cancel group");
+  await announces(page, "Rerun", /although they have succeededTasks: lab\/pair-b(?!,)/);
 });
 
 /**
@@ -212,6 +241,28 @@ async function hasStates(array, { Finished, Failed = 0 }) {
     return [status.succeeded, status.failedIndexes?.split(",").filter(Boolean).length ?? 0];
   };
   await becomes(read, [Finished, Failed]);
+}
+
+/**
+ * Waits until a step has the condition of its dependency.
+ * @param {string} step
+ */
+function hasParent(step) {
+  const types = () => asAnn(["get", step, "-o", "jsonpath={.status.conditions[*].type}"]);
+  return becomes(async () => (await types()).includes("After"), true);
+}
+
+/**
+ * Checks what the dialog of an action says, and closes it.
+ * @param {Page} page
+ * @param {string} label
+ * @param {string | RegExp} effects
+ */
+async function announces(page, label, effects) {
+  await button(page.getByRole("group", { name: "Actions" }), label).click();
+  await shows(page.getByRole("dialog"), effects);
+  await page.keyboard.press("Escape");
+  await page.locator("dialog").waitFor({ state: "detached" });
 }
 
 /** @param {Page} page */

@@ -227,7 +227,7 @@ adminTest("Delete and Drain name the work that they affect, also what is new", a
   await shows(dialog, /Stopped at .*\d\d:\d\d.*, and not started againTasks: shop\/once/);
   await runTask("later");
   await button(dialog, "Drain").click();
-  await shows(dialog, "This now also affects shop/later");
+  await shows(dialog, /Nothing was written.*New in it:\s+shop\/later/);
   await confirm(dialog, "Drain");
 
   await shows(region(page, "Drain"), "new disks");

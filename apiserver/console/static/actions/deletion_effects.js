@@ -4,6 +4,7 @@ import { discover, findType, isCustom } from "../cluster/discovery.js";
 import { podSelector } from "../cluster/rollout.js";
 import { fieldEquals } from "../cluster/watch.js";
 import { listNames, listObjects, namesOf } from "./dependents.js";
+import { laterSteps } from "./later_steps.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../cluster/discovery.js").ResourceType} ResourceType */
@@ -49,6 +50,9 @@ const EFFECTS = {
     return [{ outcome: "Stopped", objects: [tasks] }];
   },
 
+  "tasks.stoa.dev": laterSteps,
+  "taskgroups.stoa.dev": laterSteps,
+  "jobs.batch": laterSteps,
   "agents.stoa.dev": agentEffects,
   nodes: agentEffects,
   "resourcepools.stoa.dev": poolEffects,

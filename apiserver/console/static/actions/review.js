@@ -84,7 +84,11 @@ export class ActionReview {
     this.form = latest;
     this.#hasShownNewcomers = true;
     const names = text(abridged(added, added.length));
-    return notice("warn", "This now also affects ", names, ". Nothing was written.");
+    return notice(
+      "warn",
+      "Nothing was written, because the list below has changed. New in it:\n",
+      names,
+    );
   }
 }
 

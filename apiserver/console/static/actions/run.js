@@ -4,7 +4,10 @@
 import { get } from "../api.js";
 import { isArray } from "../cluster/array.js";
 import { h, text } from "../dom.js";
+import { hasEnded, holds } from "../object/state.js";
 import { query } from "../router.js";
+import { affectedNames, dependentsView, namesOf } from "./dependents.js";
+import { laterSteps, stepsAfterCancel } from "./later_steps.js";
 
 /** @typedef {import("./dialog.js").Action} Action */
 /** @typedef {import("../router.js").Params} Params */
@@ -28,17 +31,12 @@ export function runActions({ type, object }) {
   // A Pod, a pilot and a Mesos task are started and stopped by their owners.
   if (!noun || spec.pod || spec.pilot || spec.mesos) return [];
 
-  /** @type {{type: string, status: string}[]} */
-  const conditions = status.conditions ?? [];
-  const holds = (/** @type {string} */ name) =>
-    conditions.some((condition) => condition.type === name && condition.status === "True");
-  const hasEnded = holds("Complete") || holds("Failed") || status.state === "Killed";
   // Whether an ended task restarts depends on more than its state, so the plan has the last word.
   const mayRestart = !spec.killed && (spec.restartPolicy ?? "Never") !== "Never";
   const hasWorkToRedo =
-    type.id === "jobs.batch" ? holds("Failed") || status.failedIndexes : hasEnded;
+    type.id === "jobs.batch" ? holds(object, "Failed") || status.failedIndexes : hasEnded(object);
   return [
-    hasEnded && !mayRestart ? [] : planned("cancel", `Cancel ${noun}`, {}),
+    hasEnded(object) && !mayRestart ? [] : planned("cancel", `Cancel ${noun}`, {}),
     hasWorkToRedo ? planned("rerun", "Rerun", {}) : [],
   ].flat();
 }
@@ -65,15 +63,19 @@ function planned(action, label, filter) {
     label,
     isDestructive: action === "cancel",
     permission: { verb: "patch" },
-    async prepare({ path }) {
+    async prepare({ path, object }) {
       /** @type {() => Promise<import("../types/array.js").WritePlan>} */
       const plan = () => get(`${path}/plan${query({ action, ...filter })}`);
-      const { effects } = await plan();
+      const [{ effects }, dependents] = await Promise.all([
+        plan(),
+        dependentsOf(object, action, filter),
+      ]);
       const items = effects.map((effect) => h("li", null, text(effect)));
+      const list = h("ul", { class: "plan-effects", tabindex: 0 }, items);
       return {
         effect: EFFECTS[action],
-        details: h("ul", { class: "plan-effects", tabindex: 0 }, items),
-        affected: () => effects,
+        details: h("div", { class: "stack" }, list, dependentsView(dependents)),
+        affected: () => [...effects, ...affectedNames(dependents)],
         async run(send) {
           // A plan has the specs of all arrays that it resets, so an old one could undo a change.
           const { method, path: target, contentType, body } = await plan();
@@ -82,4 +84,26 @@ function planned(action, label, filter) {
       };
     },
   };
+}
+
+/**
+ * The affected objects that a plan does not name.
+ * @param {import("../types/objects.js").ApiObject} work
+ * @param {keyof typeof EFFECTS} action
+ * @param {Params} filter
+ * @returns {Promise<import("./dependents.js").Dependents[]>}
+ */
+async function dependentsOf(work, action, filter) {
+  if (action === "cancel") return query(filter) ? laterSteps(work) : stepsAfterCancel(work);
+  if (work.kind !== "TaskGroup") return [];
+
+  const { namespace, name } = work.metadata;
+  /** @type {{name: string, ended?: string}[]} */
+  const members = work.status?.members ?? [];
+  const tasks = members
+    .filter(({ ended }) => ended === "Finished")
+    .map((member) => ({ metadata: { namespace, name: `${name}-${member.name}` } }));
+  return [
+    { outcome: "Run again, although they have succeeded", objects: [namesOf("Tasks", tasks)] },
+  ];
 }

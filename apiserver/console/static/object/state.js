@@ -20,6 +20,19 @@ export function conditionsOf({ status }) {
 }
 
 /**
+ * @param {ApiObject} object
+ * @param {string} name of a condition
+ */
+export function holds(object, name) {
+  return conditionsOf(object).some(({ type, status }) => type === name && status === "True");
+}
+
+/** @param {ApiObject} work a Task, a TaskGroup or a Job */
+export function hasEnded(work) {
+  return holds(work, "Complete") || holds(work, "Failed") || work.status?.state === "Killed";
+}
+
+/**
  * @param {import("../cluster/discovery.js").ResourceType} type
  * @param {ApiObject} object
  * @param {string | null} health if its kind has one, that alone has a colour
