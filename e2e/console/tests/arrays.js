@@ -161,6 +161,15 @@ tenantTest("a Task is cancelled and rerun", async (page) => {
   await becomes(states, ["Killed", "Running"]);
 });
 
+tenantTest("a Mesos task can be cancelled, but not rerun", async (page) => {
+  const launched = task("launched", "exec sleep 1000", { framework: "default", mesos: {} });
+  await cluster.apply({ ...launched, metadata: { name: "launched", namespace: "lab" } });
+  await open(page, "#/tasks/lab/launched", "Running");
+  await act(page, "Cancel task");
+  await shows(page.getByRole("group", { name: "Actions" }), /^Delete$/);
+  assert.equal((await runs("launched"))[0]?.state, "Killed");
+});
+
 tenantTest("Delete names a waiting step, and Rerun a group's succeeded member", async (page) => {
   await run("next", ["--after-each", "sweep", "--array", "7"], "true");
   await hasParent("job/next");

@@ -28,8 +28,8 @@ const EFFECTS = {
 export function runActions({ type, object }) {
   const { spec, status = {} } = object;
   const noun = isArray(object) ? "array" : NOUNS[type.id];
-  // A Pod, a pilot and a Mesos task are started and stopped by their owners.
-  if (!noun || spec.pod || spec.pilot || spec.mesos) return [];
+  // A Pod and a pilot are started and stopped by their owners.
+  if (!noun || spec.pod || spec.pilot) return [];
 
   // Whether an ended task restarts depends on more than its state, so the plan has the last word.
   const mayRestart = !spec.killed && (spec.restartPolicy ?? "Never") !== "Never";
@@ -37,7 +37,8 @@ export function runActions({ type, object }) {
     type.id === "jobs.batch" ? holds(object, "Failed") || status.failedIndexes : hasEnded(object);
   return [
     hasEnded(object) && !mayRestart ? [] : planned("cancel", `Cancel ${noun}`, {}),
-    hasWorkToRedo ? planned("rerun", "Rerun", {}) : [],
+    // Only its framework can launch a Mesos task again.
+    hasWorkToRedo && !spec.mesos ? planned("rerun", "Rerun", {}) : [],
   ].flat();
 }
 
