@@ -159,6 +159,8 @@ tenantTest("a Task is cancelled and rerun", async (page) => {
   await becomes(states, ["Killed"]);
   await act(page, "Rerun");
   await becomes(states, ["Killed", "Running"]);
+  await shows(region(page, "Why"), "(attempt 2)");
+  await shows(region(page, "Details"), "Attempt2");
 });
 
 tenantTest("a Mesos task can be cancelled, but not rerun", async (page) => {

@@ -5,12 +5,21 @@
 /** How many of a task's latest attempts can be chosen. */
 const ATTEMPTS_MAX = 20;
 
+/**
+ * The API counts attempts from 0. The pages count from 1, as `stoa runs` and `stoa why` do.
+ * @param {number} [attempt]
+ */
+export function attemptNumber(attempt = 0) {
+  return attempt + 1;
+}
+
 /** @param {ApiObject} object */
 export function attemptOptions({ status }) {
   const latest = status?.attempt ?? 0;
-  const earlier = Array.from({ length: Math.min(latest, ATTEMPTS_MAX) }, (_, back) => [
-    String(latest - 1 - back),
-  ]);
+  const earlier = Array.from({ length: Math.min(latest, ATTEMPTS_MAX) }, (_, back) => {
+    const attempt = latest - 1 - back;
+    return [String(attempt), String(attemptNumber(attempt))];
+  });
   return [["", "Latest"], ...earlier];
 }
 

@@ -7,6 +7,7 @@ import { asString, h, text } from "../dom.js";
 import { dateTime, percent, quantity, withLocalTimes, withoutEscapes } from "../format.js";
 import { listLink, objectLink, referenceLink } from "../router.js";
 import { since } from "../widgets.js";
+import { attemptNumber } from "./containers.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../cluster/discovery.js").ResourceType} ResourceType */
@@ -30,7 +31,7 @@ const FACTS = {
     Limits: amounts(spec.limits),
     Priority: plain(spec.priority),
     CPUs: status.process?.revocable && "revocable, at idle priority",
-    Attempt: plain(status.attempt),
+    Attempt: plain(attemptNumber(status.attempt)),
     "Exit code": plain(status.exitCode),
     Address: plain(status.address),
   }),

@@ -5,6 +5,7 @@ import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
 import { withLocalTimes, withoutEscapes } from "../format.js";
 import { card, since } from "../widgets.js";
+import { attemptNumber } from "./containers.js";
 import { conditionsOf } from "./state.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
@@ -101,7 +102,7 @@ function statusEntries({ type, object }) {
     tone: /Fail/.test(title) ? "bad" : "neutral",
   });
   const isTask = type.id === "tasks.stoa.dev" && status;
-  const run = isTask && `run ${(status.attempt ?? 0) + 1}`;
+  const run = isTask && `run ${attemptNumber(status.attempt)}`;
   const steps = isTask
     ? [
         entry(status.boundAt, "Scheduled", `${run} bound to agent ${status.agent}`),
