@@ -151,6 +151,10 @@ tenantTest("a Task is cancelled and rerun", async (page) => {
   await run("third", ["--after", "second"], "true");
   await run("cleanup", ["--after-end", "single"], "true");
   for (const name of ["second", "third", "cleanup"]) await hasParent(`task/${name}`);
+  await shows(region(page, "Waiting tasks"), "waits for an earlier step");
+  await link(page, "all waiting work").click();
+  await shows(row(page, /second/), "WaitingForParent");
+
   await open(page, "#/tasks/lab/single", "Running");
   const steps =
     /rerun of itTasks: lab\/second, lab\/third.*no longer wait for itTasks: lab\/cleanup/;

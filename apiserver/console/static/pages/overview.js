@@ -62,7 +62,7 @@ export function overviewPage({ namespace }, signal) {
       map.refresh();
     }
     if (message.pools) update(sections.pools.body, poolTree(message.pools));
-    if (message.waiting) update(sections.waiting.body, waitingList(message.waiting));
+    if (message.waiting) update(sections.waiting.body, waitingList(message.waiting, namespace));
     if (message.events) update(sections.events.body, eventList(message.events));
     if (message.replicas) update(sections.replicas.body, replicaTable(message.replicas));
     update(numbers, headline(overview.agents && agents, overview, namespace));

@@ -47,7 +47,7 @@ function taskNumbers(tasks, namespace) {
   return [
     stat("Tasks running", sum("Running"), ended, list("Running")),
     stat(
-      "Tasks waiting",
+      "Waiting for an agent",
       sum("Pending"),
       `${sum("Staging", "Starting")} starting`,
       list("Pending"),

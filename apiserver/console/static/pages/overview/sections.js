@@ -2,18 +2,27 @@
 
 import { h, text } from "../../dom.js";
 import { count, number, withLocalTimes, withoutEscapes } from "../../format.js";
-import { objectLink, referenceLink } from "../../router.js";
+import { link, objectLink, referenceLink } from "../../router.js";
 import { badge, emptyState, since, table } from "../../widgets.js";
 
 /** @type {Record<string, import("../../widgets.js").Tone>} */
 const ROLE_TONES = { Leader: "ok", Candidate: "warn", Stopped: "bad", Unreachable: "bad" };
 
-/** @param {import("../../types/views.js").WaitingGroup[]} groups */
-export function waitingList(groups) {
-  if (groups.length === 0) {
-    return emptyState("No task is waiting", "Pending tasks appear here, with the reason.");
-  }
-  return h("ul", { class: "entries", tabindex: 0 }, groups.map(waitingGroup));
+/**
+ * @param {import("../../types/views.js").WaitingGroup[]} groups only of tasks that are ready to run
+ * @param {string} namespace
+ */
+export function waitingList(groups, namespace) {
+  const others = [
+    "Work that waits for an earlier step or a scheduling gate is not counted here. See ",
+    h("a", { href: link(["schedule"], { namespace }) }, "all waiting work"),
+    ".",
+  ];
+  if (groups.length === 0) return emptyState("No task is waiting for an agent", others);
+  return [
+    h("ul", { class: "entries", tabindex: 0 }, groups.map(waitingGroup)),
+    h("p", { class: "muted" }, others),
+  ];
 }
 
 /** @param {import("../../types/views.js").WaitingGroup} group */
