@@ -22,6 +22,13 @@ await hasStates("sweep", { Finished: 195, Failed: 5 });
 tenantTest("the overview counts the indexes that an array has", async (page) => {
   await shows(row(page, "sweep"), "195 of 200 complete");
   await shows(row(page, "high"), "3 of 3 complete");
+  assert.ok(await fits(page.getByRole("cell", { name: "195 of 200 complete" })));
+});
+
+tenantTest("a long item leaves space for the other columns", async (page) => {
+  await run("wordy", ["--each", "-"], "exit 3", "W".repeat(400));
+  await open(page, "#/jobs/lab/wordy", /WWW.*CommandFailed/);
+  assert.ok(await fits(region(page, "Indexes").locator(".table-scroll")));
 });
 
 tenantTest("an array's page has its progress, its failures and its distributions", async (page) => {
@@ -278,6 +285,11 @@ async function announces(page, label, effects) {
   await shows(page.getByRole("dialog"), effects);
   await page.keyboard.press("Escape");
   await page.locator("dialog").waitFor({ state: "detached" });
+}
+
+/** @param {import("playwright-core").Locator} locator */
+function fits(locator) {
+  return locator.evaluate(({ scrollWidth, clientWidth }) => scrollWidth <= clientWidth);
 }
 
 /** @param {Page} page */

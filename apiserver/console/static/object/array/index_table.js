@@ -84,7 +84,7 @@ export class IndexTable {
         h("a", { href: linkWith({ index }) }, index),
       ),
       stateBadge(state),
-      ...(page.hasItems ? [text(items[index]?.slice(0, ITEM_CHARS_MAX))] : []),
+      ...(page.hasItems ? [itemCell(items[index])] : []),
       runs.at(-1)?.run,
       ...runCells(runs.at(-1)),
     ]);
@@ -133,6 +133,11 @@ export class IndexTable {
       button("Clear", () => this.#select(new Set())),
     );
   }
+}
+
+/** @param {string | undefined} item */
+function itemCell(item) {
+  return h("span", { class: "listed-item" }, text(item?.slice(0, ITEM_CHARS_MAX)));
 }
 
 /**
