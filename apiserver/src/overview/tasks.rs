@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 use stoa_manifests::lifecycle::TaskState;
 use stoa_manifests::resources::{CPUS, GPUS, MEM, ResourceList, Resources};
@@ -79,8 +80,15 @@ struct WaitingExample {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct SummedTask {
+    metadata: SummedMetadata,
     spec: SummedBinding,
     status: SummedStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SummedMetadata {
+    creation_timestamp: Option<Time>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -203,9 +211,13 @@ impl ObjectIndex for TaskSums {
 }
 
 fn parse(item: &KvItem) -> Option<(TaskState, TaskPlace)> {
-    let SummedTask { spec, status } = object::decode_as(&item.value)?;
+    let SummedTask {
+        metadata,
+        spec,
+        status,
+    } = object::decode_as(&item.value)?;
     let place = match spec.agent {
-        _ if status.state == TaskState::Pending => queue_place(item)?,
+        _ if status.state == TaskState::Pending => queue_place(item, metadata.creation_timestamp)?,
         Some(agent) if status.state.is_active() => {
             let requests = status.process.map_or(spec.resources, |run| run.resources);
             TaskPlace::Agent(agent, tile_amounts(&requests.exact().unwrap_or_default()))
@@ -215,8 +227,9 @@ fn parse(item: &KvItem) -> Option<(TaskState, TaskPlace)> {
     Some((status.state, place))
 }
 
-/// The reason and the time are those of the metric `stoa_tasks_waiting`.
-fn queue_place(item: &KvItem) -> Option<TaskPlace> {
+/// The reason and the time are those of the metric `stoa_tasks_waiting`. That has no time for a task
+/// that waits for a parent or a scheduling gate, so its creation counts.
+fn queue_place(item: &KvItem, created: Option<Time>) -> Option<TaskPlace> {
     match CountedObject::parse(CountedKind::Task, object::stored_json(item))? {
         CountedObject::Task {
             reason,
@@ -228,7 +241,7 @@ fn queue_place(item: &KvItem) -> Option<TaskPlace> {
             } else {
                 reason
             },
-            since_s: waits_since_s?,
+            since_s: waits_since_s.or(created.map(|at| at.0.as_second()))?,
         }),
         CountedObject::Agent { .. } => None,
     }

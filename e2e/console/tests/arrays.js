@@ -158,7 +158,7 @@ tenantTest("a Task is cancelled and rerun", async (page) => {
   await run("third", ["--after", "second"], "true");
   await run("cleanup", ["--after-end", "single"], "true");
   for (const name of ["second", "third", "cleanup"]) await hasParent(`task/${name}`);
-  await shows(region(page, "Waiting tasks"), "waits for an earlier step");
+  await shows(region(page, "Waiting tasks"), /WaitingForParent3 tasks/);
   await link(page, "all waiting work").click();
   await shows(row(page, /second/), "WaitingForParent");
 

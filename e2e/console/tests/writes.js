@@ -222,7 +222,7 @@ adminTest("Delete and Drain name the work that they affect, also what is new", a
   await open(page, "#/agents/a1", "Conditions");
   await openDialog(page, "Drain");
   await shows(dialog, "Left to run until they endTasks: shop/once");
-  await dialog.getByLabel("Deadline").fill("90min");
+  await dialog.getByRole("textbox", { name: "Deadline" }).fill("90min");
   await dialog.getByLabel("Reason").fill("new disks");
   await shows(dialog, /Stopped at .*\d\d:\d\d.*, and not started againTasks: shop\/once/);
   await runTask("later");
@@ -232,7 +232,7 @@ adminTest("Delete and Drain name the work that they affect, also what is new", a
 
   await shows(region(page, "Drain"), "new disks");
   await openDialog(page, "Drain");
-  assert.equal(await dialog.getByLabel("Deadline").inputValue(), "1h30m");
+  assert.equal(await dialog.getByRole("textbox", { name: "Deadline" }).inputValue(), "1h30m");
   assert.equal(await dialog.getByLabel("Reason").inputValue(), "new disks");
   await button(dialog, "Cancel").click();
   await openDialog(page, "Uncordon");

@@ -47,7 +47,7 @@ function taskNumbers(tasks, namespace) {
   return [
     stat("Tasks running", sum("Running"), ended, list("Running")),
     stat(
-      "Waiting for an agent",
+      "Tasks waiting",
       sum("Pending"),
       `${sum("Staging", "Starting")} starting`,
       list("Pending"),

@@ -9,16 +9,16 @@ import { badge, emptyState, since, table } from "../../widgets.js";
 const ROLE_TONES = { Leader: "ok", Candidate: "warn", Stopped: "bad", Unreachable: "bad" };
 
 /**
- * @param {import("../../types/views.js").WaitingGroup[]} groups only of tasks that are ready to run
+ * @param {import("../../types/views.js").WaitingGroup[]} groups
  * @param {string} namespace
  */
 export function waitingList(groups, namespace) {
   const others = [
-    "Work that waits for an earlier step or a scheduling gate is not counted here. See ",
+    "A Job that waits for an earlier step has no tasks yet. See ",
     h("a", { href: link(["schedule"], { namespace }) }, "all waiting work"),
     ".",
   ];
-  if (groups.length === 0) return emptyState("No task is waiting for an agent", others);
+  if (groups.length === 0) return emptyState("No task is waiting", others);
   return [
     h("ul", { class: "entries", tabindex: 0 }, groups.map(waitingGroup)),
     h("p", { class: "muted" }, others),
