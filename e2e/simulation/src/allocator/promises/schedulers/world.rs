@@ -133,7 +133,7 @@ impl<'a> SchedulerWorld<'a> {
             if holds(self) {
                 return Ok(true);
             }
-            if self.cluster.sim.now_ms() == end_ms {
+            if self.cluster.sim.now_ms() >= end_ms {
                 return Ok(false);
             }
             self.advance(end_ms)?;

@@ -81,7 +81,7 @@ impl TenantAgents {
             cluster.now_s = end_s - (end_ms - now_ms).div_ceil(1_000);
             cluster.sim.core.handle(Event::Tick, now_ms);
             self.settle(cluster)?;
-            if now_ms == end_ms {
+            if now_ms >= end_ms {
                 return Ok(());
             }
             let ends = self.runs.values().filter_map(|run| Some(run.end()?.0));
