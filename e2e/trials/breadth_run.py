@@ -81,7 +81,8 @@ class Run:
         path.write_text(text)
 
     def write_manifests(self, name: str, objects: Iterable[Json]) -> None:
-        self.write(name, "\n---\n".join(map(json.dumps, objects)))
+        # kubectl takes a file that starts with a brace for JSON, which has no separators.
+        self.write(name, "".join(f"---\n{json.dumps(one)}\n" for one in objects))
 
     def tools(self) -> list[str]:
         """Returns the programs that take kubectl's command lines here."""
