@@ -33,10 +33,6 @@ pub(crate) struct CliError {
     /// Overrides the numeric value of `code`.
     status: Option<u8>,
     /// The code of the response that it reports.
-    #[cfg_attr(
-        not(feature = "server"),
-        expect(dead_code, reason = "only a server reports it")
-    )]
     http_code: Option<u16>,
 }
 
